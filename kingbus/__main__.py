@@ -40,7 +40,9 @@ def _use_single_malloc_arena() -> None:
 
 
 def main() -> None:
-    """Run the command that the arguments name."""
+    """Prepare signal handling and garbage collection, then run the `kingbus` subcommand given in
+    `sys.argv`.
+    """
     if sys.argv[1:2] in (["run"], ["join"]):
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, _exit_on_signal)

@@ -17,5 +17,5 @@ class Backoff:
         return delay
 
     def reset(self) -> None:
-        """Start again with the first delay."""
+        """Reset the retry delay to its initial, shortest value."""
         self.delay = self._first

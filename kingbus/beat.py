@@ -11,8 +11,8 @@ import trio
 __all__ = ["next_aligned_time"]
 
 _PERIOD_TOLERANCE = 1e-3
-"""A time within this fraction of a period before an aligned wake-up counts as that wake-up, so that
-a pause is never zero.
+"""If the next scheduled wake-up of a polling task is less than this fraction of its period away,
+the task sleeps until the following wake-up. This prevents sleeps of almost zero length.
 """
 
 

@@ -10,7 +10,12 @@ from pathlib import Path
 
 
 def replace_file(path: Path, data: bytes, *, mode: int) -> None:
-    """Write a file durably. Raises OSError, and then the previous file is still there. Blocks."""
+    """Atomically replace the file at `path` with `data`, and fsync the file and its directory. Does
+    blocking I/O.
+
+    Raises OSError on failure. The file then has either its complete old content or its complete new
+    content.
+    """
     temporary = path.with_name(f"{path.name}.new")
     try:
         temporary.unlink(missing_ok=True)
@@ -28,9 +33,10 @@ def replace_file(path: Path, data: bytes, *, mode: int) -> None:
 
 
 def make_directory(path: Path, *, mode: int = 0o750) -> None:
-    """Create a directory and its parents durably, if they are missing. Raises OSError. Blocks.
+    """Create a directory and any missing parents so that they survive a crash. Does blocking I/O,
+    and raises OSError on failure.
 
-    The parents are synced, because syncing a directory's content does not make its own name
+    The parent of each new directory is fsynced, because only that makes the new directory's name
     durable; see fsync(2).
     """
     missing = [each for each in (path, *path.parents) if not each.exists()]
@@ -48,7 +54,9 @@ def open_with_mode_0640(path: str, flags: int) -> int:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable. Raises OSError. Blocks."""
+    """Fsync a directory, so that files created, renamed or deleted in it stay that way after a
+    crash. Does blocking I/O, and raises OSError on failure.
+    """
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)

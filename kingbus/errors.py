@@ -1,16 +1,18 @@
-"""The base class of all errors that kingbus raises on purpose.
+"""Defines `KingbusError`, the base class of all errors that kingbus raises on purpose.
 
-There are two levels: this class, and one subclass for each thing that a caller can do about an
-error. Each interface (HTTP, the MySQL listener, the command line) converts them once to its own
-form. Broken invariants are assertions, not errors of this kind; those of log and state end the
-process.
+Subclasses are distinguished by how a caller can react to the error. The HTTP API, the MySQL
+listener and the command line each convert these errors to their own format. A broken invariant
+raises AssertionError instead, which ends the process if it concerns the Raft log or the replicated
+state.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 EXPLANATION_CHARACTERS_MAX = 8192
-"""The length at which an error's message is cut, since some quote a long GTID set or reply."""
+"""Error messages are truncated to this many characters, because some quote a very long GTID set or
+server reply.
+"""
 
 
 REPLACE_MEMBER_ADVICE = (
@@ -58,7 +60,9 @@ class ConfigProblem:
 
 
 class ConfigError(KingbusError):
-    """A configuration with one or more problems, all of which are collected first."""
+    """The configuration is invalid. `problems` lists every invalid setting, so that the user can
+    fix all of them at once.
+    """
 
     def __init__(self, problems: Sequence[ConfigProblem]) -> None:
         super().__init__("; ".join(str(problem) for problem in problems))

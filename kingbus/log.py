@@ -20,8 +20,8 @@ import structlog
 
 from kingbus.texts import escape_and_truncate
 
-# These are the values of `log-level`. `fatal` is accepted because the earlier Go implementation had
-# it.
+# These are the accepted values of the `log-level` setting. `fatal` exists for compatibility with
+# configuration files of kingbus's earlier Go version.
 LOG_LEVELS = {
     "debug": logging.DEBUG,
     "info": logging.INFO,
@@ -31,8 +31,8 @@ LOG_LEVELS = {
 }
 _SECRET_WORDS = ("password", "passwd", "secret", "token", "private_key", "authorization")
 REPEATS_PER_MINUTE_MAX = 1000
-"""The most lines with the same text that are logged per minute. After a failure, this many replicas
-may reconnect at once.
+"""The same log message is written at most this many times per minute. The limit is high enough to
+log every replica when many reconnect after a failure.
 """
 _REPEAT_WINDOW_SECONDS = 60.0
 _TRACKED_MESSAGES_MAX = 1000
@@ -52,7 +52,9 @@ def get_logger(layer: str) -> Logger:
 def drop_secrets(
     _logger: object, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
-    """Hide every value whose name suggests a password, also in nested dicts, in a log event."""
+    """Replace the value of each log field whose name suggests a secret, such as `password` or
+    `token`, by `***`. This structlog processor also handles nested dicts.
+    """
     for key, found in list(event.items()):
         if _is_secret_field(key):
             event[key] = "***"
@@ -76,9 +78,10 @@ def _truncate_long_values(
 
 
 class _RepeatLimiter:
-    """Drops lines that are repeated too often, so that clients that reconnect cannot fill a disk.
+    """A structlog processor that drops a log message once it exceeds `REPEATS_PER_MINUTE_MAX`, so
+    that reconnecting clients cannot fill the disk.
 
-    The first line after a pause says how many were left out.
+    The next occurrence that is logged has a `left_out` field with the number of dropped lines.
     """
 
     def __init__(self) -> None:
@@ -104,8 +107,8 @@ class _RepeatLimiter:
 def _escape_control_characters(
     _logger: object, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
-    """Escape control characters, which a terminal would interpret; keep the line ends of
-    tracebacks.
+    """Escape control characters in the values of a log event, so that a terminal does not interpret
+    them. Line feeds are kept, so that tracebacks stay readable.
     """
     for key, found in event.items():
         if found is None or isinstance(found, (bool, int, float)):
@@ -157,10 +160,11 @@ def configure_logging(*, level: str = "info", directory: Path | None = None) -> 
         old.close()
     root.addHandler(handler)
     root.setLevel(LOG_LEVELS[level])
-    # Many audit lines are recorded nowhere else, so they are logged at every level.
+    # Write audit messages even if `log-level` is above info, because many audited actions are
+    # recorded nowhere else.
     logging.getLogger("kingbus.audit").setLevel(min(logging.INFO, LOG_LEVELS[level]))
-    # Log only warnings of these libraries. At info level they log every request or connection, for
-    # which kingbus has its own lines.
+    # Log only warnings and errors from httpx, httpcore and asyncio. At info level they log every
+    # request or connection, which kingbus already logs itself.
     for noisy in ("httpx", "httpcore", "asyncio"):
         logging.getLogger(noisy).setLevel(max(logging.WARNING, LOG_LEVELS[level]))
 

@@ -1,8 +1,8 @@
-"""The Prometheus metrics of a node. Every name is declared here; other modules set them.
+"""Declares all Prometheus metrics of a kingbus node. Other modules update them.
 
-They live in a registry of their own, so that only metrics of kingbus and its process are exported,
-and a test can read one value with `value`. A name is `kingbus_<layer>_<what>_<unit>`; counters end
-in `_total`, as Prometheus recommends. This module must not import any other layer.
+The metrics have their own registry, so that only kingbus and process metrics are exported, and
+tests can read a single sample with `value`. Names have the form `kingbus_<layer>_<what>_<unit>`,
+and counters end in `_total`. This module must not import other kingbus packages.
 """
 
 import contextlib
@@ -22,7 +22,9 @@ def _register_counter(name: str, text: str, labels: tuple[str, ...] = ()) -> Cou
 
 
 class LockFreeCounter(Counter):
-    """A cheap counter for the data path. Code on the event loop adds to `total` without a lock."""
+    """A Prometheus counter that avoids locking, for performance-critical code. Code on the event
+    loop adds directly to `total`, and the increase is published at the next scrape.
+    """
 
     total = 0
     _collected = 0
@@ -42,7 +44,8 @@ def _register_gauge(name: str, text: str, labels: tuple[str, ...] = ()) -> Gauge
     return Gauge(name, text, labels, registry=REGISTRY)
 
 
-# These metrics describe the node as a whole.
+# The following metrics describe the node's version, readiness, health problems and event loop
+# latency.
 BUILD_INFO = _register_gauge(
     "kingbus_build_info", "1, labelled with the program's version.", ("version",)
 )
@@ -73,8 +76,8 @@ LOOP_ITERATION_LONGEST_SECONDS = _register_gauge(
     "The longest iteration of the event loop since the node started.",
 )
 
-# These metrics describe the receiver, which reads binlogs from the source and runs only on the
-# leader.
+# The following metrics describe the receiver, the task on the Raft leader that replicates binlog
+# events from the source MySQL server.
 RECEIVER_EVENTS = _register_counter("kingbus_receiver_events_total", "Events read from the source.")
 RECEIVER_BYTES = _register_counter("kingbus_receiver_bytes_total", "Bytes read from the source.")
 RECEIVER_BATCHES = _register_counter("kingbus_receiver_batches_total", "Batches proposed.")
@@ -125,8 +128,8 @@ RECEIVER_SEMI_SYNC_ACKS = _register_counter(
     "Semi-sync acknowledgements sent to the source; each covers all earlier transactions.",
 )
 
-# These metrics describe the receivers of named channels. The default channel uses the metrics
-# above.
+# The following metrics describe replication from additional sources, with one `channel` label per
+# named replication channel. The default channel uses the unlabelled `kingbus_receiver_*` metrics.
 CHANNEL_RECEIVER_STATUS = _register_gauge(
     "kingbus_channel_receiver_status",
     "1 for the state that the receiver of a named channel is in, 0 for the others.",
@@ -206,7 +209,8 @@ COMMIT_STEPS_BY_PATH = _register_counter(
     ("step", "path"),
 )
 
-# These metrics describe the log's segment files and the database.
+# The following metrics describe the disk usage and write latency of the Raft log's files and the
+# index database.
 STORAGE_BYTES = _register_gauge("kingbus_storage_bytes", "Bytes held by log segments.")
 STORAGE_RESERVE_BYTES = _register_gauge(
     "kingbus_storage_reserve_bytes", "Configured reserve-data-size."
@@ -292,7 +296,8 @@ CHANNEL_REPLICA_UNACKNOWLEDGED_BYTES = _register_gauge(
     ("channel", "replica"),
 )
 
-# These metrics describe the binlog data that has been applied from the Raft log.
+# The following metrics count the binlog data that this node has taken over from committed Raft log
+# entries.
 RELAY_BYTES = _register_lock_free_counter(
     "kingbus_relay_bytes_total", "Bytes of binlog data applied from the Raft log."
 )
@@ -321,8 +326,8 @@ DUMP_REFUSED = _register_counter(
     "kingbus_dump_refused_total",
     "Binlog dump requests of replicas that were refused with an error.",
 )
-# Keep exporting the metrics of the former dump workers, because alert rules and dashboards may name
-# them.
+# These two metrics are always 0, because binlog dumps no longer run in worker processes. They are
+# still exported so that existing alert rules and dashboards keep working.
 _register_gauge(
     "kingbus_dump_workers",
     "Always 0: binlog dumps no longer use worker processes. Kept for old dashboards.",
@@ -350,7 +355,8 @@ SERVER_LOGINS_DELAYED = _register_counter(
     "Logins answered late, because their address failed repeatedly.",
 )
 
-# These metrics describe the connections to other members, by member name or id.
+# The following metrics describe this node's connections to other cluster members. The `peer` label
+# is the other member's name or id.
 PEER_RTT_SECONDS = _register_gauge("kingbus_peer_rtt_seconds", "Round trip to a peer.", ("peer",))
 PEER_DROPPED = _register_counter(
     "kingbus_peer_dropped_total",
@@ -368,7 +374,8 @@ PEER_CONNECTED = _register_gauge(
     "kingbus_peer_connected", "1 while a peer is connected.", ("peer",)
 )
 
-# These metrics describe the archive, which keeps closed binlog files outside the cluster.
+# The following metrics describe the binlog archive, a copy of the binlog files in S3 or in a
+# directory outside the cluster.
 ARCHIVE_FILES_BEHIND = _register_gauge(
     "kingbus_archive_files_behind", "Completed binlog files that are stored but not archived yet."
 )
@@ -416,8 +423,9 @@ class ReceiverMetrics:
     """
 
     def __init__(self, channel: str = "") -> None:
-        # The series are created now, not on first use, so that a receiver that is ending cannot
-        # recreate the series that `remove_channel_metrics` removed.
+        # Create all labelled time series now instead of on first use. Otherwise a replication task
+        # that is still shutting down could recreate a series after `remove_channel_metrics` has
+        # deleted it.
         self._statuses = {
             each: CHANNEL_RECEIVER_STATUS.labels(channel, each)
             if channel
@@ -448,14 +456,17 @@ class ReceiverMetrics:
         self.semi_sync_acks = CHANNEL_RECEIVER_SEMI_SYNC_ACKS.labels(channel)
 
     def status(self, status: str) -> Gauge:
-        """Return the gauge that is 1 while the receiver has this status."""
+        """Return the Prometheus gauge that is 1 while replication from the source has this
+        `status`: stopped, connecting, running or error.
+        """
         return self._statuses[status]
 
 
 class SemiSyncMetrics:
-    """Metrics of the semi-sync replicas of one channel.
+    """The Prometheus metrics for the semi-sync replicas of one replication channel.
 
-    A replica with several channels has one uuid, so each channel is measured separately.
+    Named channels add a `channel` label, because a replica uses the same server UUID on all its
+    channels.
     """
 
     def __init__(self, channel: str = "") -> None:
@@ -466,7 +477,9 @@ class SemiSyncMetrics:
         self._clients = 0
 
     def set_replica_count(self, count: int) -> None:
-        """Set the number of semi-sync replicas."""
+        """Set this replication channel's number of semi-sync replicas, by adjusting the gauge that
+        totals all channels.
+        """
         DUMP_SEMI_SYNC_CLIENTS.inc(count - self._clients)
         self._clients = count
 
@@ -483,7 +496,9 @@ class SemiSyncMetrics:
 
 
 def remove_channel_metrics(channel: str) -> None:
-    """Remove all metrics of a named channel."""
+    """Delete all Prometheus time series that carry the label of the replication channel `channel`,
+    after that channel was removed.
+    """
     for metric in (
         CHANNEL_RECEIVER_STATUS,
         CHANNEL_RECEIVER_EVENTS,
@@ -517,7 +532,9 @@ def render_prometheus_text() -> bytes:
 
 
 def value(name: str, **labels: str) -> float:
-    """Return the current value of one sample, or 0.0 if there is none."""
+    """Return the current value of the Prometheus metric `name` with these `labels`, or 0.0 if no
+    such time series exists.
+    """
     return REGISTRY.get_sample_value(name, labels) or 0.0
 
 

@@ -1,16 +1,19 @@
-"""The `Problem` value, by which any component reports a fault with a code from `health.table`.
+"""Defines `Problem`, with which any component of a node reports a fault or warning for `kingbus
+status`. The problem codes are listed in `health.table`.
 
-This module is at the top level because every layer reports problems.
+This module is at the top level because every package reports problems.
 """
 
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
 DISK_RESERVE_FULL_TEXT: Final = "reserve full"
-"""The error text of a binlog receiver that is paused because `reserve-data-size` is used up."""
+"""The error text shown when replication from the source is paused because the disk space allowed by
+`reserve-data-size` is used up.
+"""
 NEXT_LOGIN_FAILS_TEXT: Final = "the next connection to the source will fail"
-"""The start of the problem text for a source that refuses new logins while the receiver still
-runs.
+"""The beginning of the warning that the source server now rejects kingbus's login, although the
+existing replication connection still works.
 """
 LOGIN_REFUSAL_CODES: Final = frozenset({"source-password", "source-privilege", "source-error"})
 """The problem codes which mean that the MySQL source refused kingbus's login. No other failure of
@@ -26,9 +29,13 @@ connection reserved for administrators. kingbus would be locked out once waiting
 max_connections.
 """
 SELF_REMOVAL_AUDIT_TEXT: Final = "started; this node cannot record the result after it has left"
-"""The outcome that an audit line records when a node is asked to remove itself."""
+"""The result text in the audit log when a node is asked to remove itself from the cluster. The node
+stops once it is removed, so it cannot log the real result.
+"""
 CLOCK_SKEW_SECONDS_MAX: Final = 5.0
-"""The tolerated difference between clocks. The source reports its time only in whole seconds."""
+"""A clock difference of this many seconds, between nodes or between the leader and a source server,
+causes a warning. The limit is generous because the source reports its time only in whole seconds.
+"""
 GENERIC_WARNING_CODE: Final = "member-warns"
 """The catch-all problem code for a cluster member's warning that has no specific code, and so no
 monitoring alert of its own.
@@ -39,12 +46,16 @@ Severity: TypeAlias = Literal["warning", "degraded", "down"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """A fault or warning for the operator. `health.table` has each code's severity and action."""
+    """A fault or warning that a node reports to the operator, such as a full disk. `health.table`
+    maps each `code` to a severity and a default remedy.
+    """
 
     code: str
     text: str
     subject: str = ""
-    """The address of the server concerned; empty if the problem is the reporting member's own."""
+    """The address of the database server that has this problem. Empty if the problem concerns the
+    reporting kingbus node itself.
+    """
     action: str = ""
     """The fix for this problem, as a complete command or a short sentence. It is set only if the
     generic fix for the problem's code in `health.table` is not specific enough.
@@ -57,7 +68,9 @@ class Problem:
     (`ProblemData`) returns this text in its field `action`.
     """
     cause: str = ""
-    """The part of `text` that gives the reason, for modules that need it separately."""
+    """The underlying reason for this problem, which also appears inside the full message `text`. It
+    is stored separately for code that needs only the reason.
+    """
     is_only_warning: bool = False
     """Whether the problem does no harm yet, and so counts only as a warning."""
 

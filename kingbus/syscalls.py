@@ -1,6 +1,6 @@
-"""System calls that `os` lacks in a Python that was built for an old glibc, such as conda-forge's.
-
-The C library of the machine on which it runs has them.
+"""Provides memfd_create and preadv2 through ctypes, because the `os` module lacks them in a Python
+that was built against an old glibc, such as conda-forge's. The C library of the running machine has
+them.
 """
 
 import ctypes
@@ -22,9 +22,11 @@ def create_memory_file(name: str) -> int:
 
 
 def read_from_page_cache(descriptor: int, buffer: bytearray | memoryview, offset: int) -> int:
-    """Read what is in the page cache, without waiting for the disk; returns the number of bytes.
+    """Read file data at `offset` into `buffer`, but only as much as is in the page cache, without
+    waiting for the disk. Returns the number of bytes read.
 
-    Raises OSError: EAGAIN if nothing is there, EOPNOTSUPP if the file system cannot tell.
+    Raises OSError with EAGAIN if nothing is cached, and with EOPNOTSUPP if the file system does not
+    support such reads.
     """
     if hasattr(os, "RWF_NOWAIT"):
         return os.preadv(descriptor, [buffer], offset, os.RWF_NOWAIT)

@@ -1,9 +1,9 @@
-"""Makes text from clients and sources safe to show: limits its length and escapes control
-characters.
+"""Makes untrusted text from clients and database servers safe to display, by limiting its length
+and escaping control characters.
 
-Such text reaches logs, metrics, tables and terminals, where an escape code would take effect. A
-very long one would keep members from talking to each other. Also quotes it for printed commands
-and statements, and turns errors of parsers into sentences.
+Such text reaches logs, metrics and terminals, where escape codes would take effect, and a very long
+text could exceed the size limit of messages between nodes. This module also quotes values for
+printed shell commands and SQL, and describes JSON errors.
 """
 
 import json
@@ -14,8 +14,8 @@ from pathlib import PurePath
 from typing import Final
 
 NAME_CHARACTERS_MAX = 255
-"""The default length limit, enough for names: MySQL's host names have up to 255 characters, users
-32, and a UUID 36.
+"""The default length in characters to which untrusted text is cut for display. It fits any MySQL
+host name (255 characters), user name (32) or UUID (36).
 """
 
 
@@ -59,10 +59,12 @@ def escape_to_one_line(text: str) -> str:
 
 
 def quote_shell_word(value: object, *, keeps_backticks: bool = False) -> str:
-    """Quote a value as one word of a command that is printed to be pasted into a POSIX shell.
+    """Quote a value as one argument of a shell command that kingbus prints for an operator to
+    paste.
 
-    `keeps_backticks` leaves SQL names readable. Use it only if the message does not end the command
-    with a backtick.
+    Backticks are normally written as escapes, because messages enclose commands in backticks.
+    `keeps_backticks` leaves them readable, as in SQL names; use it only if the message does not
+    enclose the command that way.
     """
     text = str(value)
     if isinstance(value, PurePath) and text.startswith("-"):
@@ -79,12 +81,15 @@ def quote_shell_word(value: object, *, keeps_backticks: bool = False) -> str:
         chr(byte) if bytes((byte,)).isalnum() else f"\\{byte:03o}"
         for byte in _encode_file_name(start)
     )
-    # Append trailing line breaks separately, because the shell's command substitution drops them.
+    # Append the value's trailing newlines as `$'\n'`, because the shell's `$(printf ...)` would
+    # strip them.
     return f"\"$(printf '{octal}')\"" + "$'\\n'" * (len(text) - len(start))
 
 
 def _encode_file_name(text: str) -> bytes:
-    """Encode a name, restoring non-UTF-8 bytes of a file name, which Python keeps as surrogates."""
+    """Encode `text` as UTF-8. If it is a file name with non-UTF-8 bytes, which Python represents as
+    surrogates, restore those original bytes.
+    """
     try:
         return text.encode(errors="surrogateescape")
     except UnicodeEncodeError:
@@ -122,12 +127,17 @@ def format_source_reseeded_command(identity: str) -> str:
 
 
 def quote_shell_words(words: Iterable[object]) -> str:
-    """Join several words of a command, quoting each with `quote_shell_word`."""
+    """Quote each of `words` for a POSIX shell, and join them with spaces into a command line that
+    an operator can paste.
+    """
     return " ".join(map(quote_shell_word, words))
 
 
 def format_shell_arguments(name: str, **options: object) -> str:
-    """Format a command's argument and options. Empty options are left out, and True is a flag."""
+    """Format the positional argument `name` and the `options` as shell-quoted words, for a command
+    that is printed for an operator. For example, ("bob", read_only=True, host="db1") gives `bob
+    --read-only --host db1`. Options with a false or empty value are left out.
+    """
     words = [
         f"--{option.replace('_', '-')}" + ("" if value is True else f" {quote_shell_word(value)}")
         for option, value in options.items()
@@ -149,7 +159,9 @@ def quote_sql_identifier(name: str) -> str:
 
 
 def is_valid_utf8(value: str) -> bool:
-    """Return whether an environment value was valid UTF-8, and so has no lone surrogates."""
+    """Return whether a string from an environment variable was valid UTF-8. Python decodes invalid
+    bytes as lone surrogates, which cannot be encoded again.
+    """
     try:
         value.encode()
     except UnicodeEncodeError:
@@ -188,12 +200,16 @@ def add_channel_option(text: str, channel: str) -> str:
 
 
 def without_backticks(advice: str) -> str:
-    """Remove the backticks around the commands in a piece of advice."""
+    """Remove all backticks from a hint for the operator, so that the commands in it appear as plain
+    text.
+    """
     return advice.replace("`", "")
 
 
 def describe_json_error(error: Exception) -> str:
-    """Describe why stored or received JSON could not be read, given the exception."""
+    """Turn an exception from parsing JSON or reading its fields into a short phrase for an error
+    message, such as "it is empty" or "it has no name".
+    """
     if isinstance(error, json.JSONDecodeError) and not error.doc:
         return "it is empty"
     if isinstance(error, json.JSONDecodeError | UnicodeDecodeError | RecursionError):

@@ -1,4 +1,6 @@
-"""Threads for blocking calls."""
+"""Runs blocking calls outside the trio event loop: a limited pool of worker threads, and a
+dedicated thread for small writes to the Raft log.
+"""
 
 import threading
 from collections.abc import Callable
@@ -18,7 +20,10 @@ After this many writes in a row have exceeded `WRITE_WAIT_SECONDS_MAX`, the loop
 until a write is fast again.
 """
 WRITE_WAIT_SECONDS_MAX = 0.002
-"""The longest time for which the event loop blocks while it waits for a log write."""
+"""The longest time in seconds for which the event loop blocks until the writer thread has written a
+small Raft log entry. After that, the loop continues with other tasks and is notified when the write
+ends.
+"""
 
 
 class BlockingCallRunner:
@@ -41,18 +46,19 @@ class BlockingCallRunner:
 
 
 class WriterThread:
-    """A dedicated thread that writes single small entries to the Raft log. Implements
-    `node.machine.Writer`.
+    """A dedicated thread that writes single small entries to the Raft log with little latency.
+    Implements `node.machine.Writer`.
 
-    Two locks pass each write to the thread and back. The event loop does not write itself, because
-    it could not give up on a disk that stalls.
+    Two locks hand each write to the thread and signal its end. The event loop does not do the write
+    itself, because a stalled disk would then block the whole node.
     """
 
     def __init__(self) -> None:
         self.seconds = 0.0
         self._job: tuple[Callable[..., None], object, object] | None = None
         self._error: Exception | None = None
-        self._slow_writes = 0  # This counts the slow writes since the last fast one.
+        # The number of consecutive Raft log writes that took longer than `WRITE_WAIT_SECONDS_MAX`.
+        self._slow_writes = 0
         self._begun, self._ended = threading.Lock(), threading.Lock()
         self._begun.acquire()
         self._ended.acquire()
@@ -78,10 +84,11 @@ class WriterThread:
             self._notify_listener()
 
     def _notify_listener(self) -> None:
-        """Schedule the callback that waits for the end of the current write.
+        """Tell the event loop that the writer thread has finished its Raft log write, by scheduling
+        the callback registered with `call_when_write_ends`.
 
-        The writer thread and the event loop may both call this, but only one of them gets the
-        callback.
+        Both threads may call this method at the same time; the atomic `pop` ensures that the
+        callback is scheduled only once.
         """
         with suppress(IndexError, trio.RunFinishedError):
             token, callback = self._listeners.pop()
@@ -93,7 +100,9 @@ class WriterThread:
         return self._error
 
     def close(self) -> None:
-        """End the thread, after the write that it has begun. Blocks."""
+        """Stop the writer thread, and block until it has finished any Raft log write in progress
+        and exited.
+        """
         self._is_closed = True
         if self._begun.locked():
             self._begun.release()

@@ -25,7 +25,9 @@ _DIGESTED_FILE_SUFFIXES: Final = frozenset({".py", ".html", ".css", ".js"})
 
 
 def of_files(package: Path = _PACKAGE_DIRECTORY) -> str:
-    """Return a version that contains a digest of the package's files."""
+    """Return a version string such as `0.4.0+src1a2b3c4d`, whose suffix is a hash of the package's
+    source files. It identifies a build that has no git commit of its own.
+    """
     digest = hashlib.sha256()
     for file in sorted(
         each for each in package.rglob("[!.]*") if each.suffix in _DIGESTED_FILE_SUFFIXES

@@ -1,10 +1,9 @@
-"""Compresses and decompresses single zstd frames, from any thread.
+"""Compresses and decompresses data with zstd, safely from any thread.
 
-The `zstandard` library releases the interpreter lock while a context works, and two threads in one
-context corrupt the process's memory. Yet making a context takes longer than decompressing a small
-frame. So each call takes an idle context out of a list, owns it alone, and puts it back. A
-compressor uses 0.8 to 2 MB, and there are only as many as have ever been in use at the same time,
-however many threads and connections there are.
+Two threads that share one `zstandard` compressor or decompressor corrupt the process's memory,
+because the library releases the GIL. But creating one takes longer than decompressing a small
+frame. So each call borrows an idle object from a pool, and returns it afterwards. A compressor
+takes 0.8 to 2 MB, and the pool grows only to the highest number of simultaneous calls.
 """
 
 from typing import Final
@@ -19,11 +18,13 @@ _idle_decompressors: Final[list[ZstdDecompressor]] = []
 
 
 def compress(data: bytes | bytearray | memoryview, level: int) -> bytes:
-    """Return one frame that contains the data and states its length."""
+    """Compress `data` at the zstd `level` into one zstd frame, whose header records the
+    uncompressed size.
+    """
     idle = _idle_compressors.setdefault(level, [])
     try:
-        # Pop without testing the list first, because another thread could empty the list in
-        # between.
+        # Take a compressor from the pool with `pop` and catch IndexError, instead of checking for
+        # an empty list first, because another thread could take the last one in between.
         compressor = idle.pop()
     except IndexError:
         compressor = ZstdCompressor(level=level)
@@ -35,10 +36,11 @@ def compress(data: bytes | bytearray | memoryview, level: int) -> bytes:
 def decompress(
     frame: bytes | bytearray | memoryview, *, bytes_max: int = 0, allow_extra_data: bool = True
 ) -> bytes:
-    """Return the content of one frame. Raises `zstandard.ZstdError`.
+    """Decompress one zstd frame and return its content. Raises `zstandard.ZstdError` if the frame
+    is invalid.
 
-    `bytes_max` is the limit for a frame that does not state its length. A stated length is
-    allocated unchecked, so check it first if the frame comes from outside.
+    `bytes_max` limits the output only if the frame's header does not record the uncompressed size.
+    A recorded size is allocated without any check, so verify it first if the frame is untrusted.
     """
     try:
         decompressor = _idle_decompressors.pop()

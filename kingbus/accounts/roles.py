@@ -19,12 +19,17 @@ class Role(IntEnum):
 
     NONE = 0
     READ = 1
-    """The `read` role may see the cluster and its state, but no rows of the source."""
+    """An account with the `read` role may view the cluster's status, but not the row data in the
+    binary log.
+    """
     REPLICATION = 2
-    """The `replication` role may read the binary logs, in addition to all that `read` allows."""
+    """An account with the `replication` role may read the binary logs, and has all permissions of
+    the `read` role.
+    """
     OPERATE = 3
-    """The `operate` role may control sources, listeners, purges, backups and recoveries, and
-    transfer leadership, in addition to all that `replication` allows.
+    """An account with the `operate` role may control replication from the source, the ports for
+    replicas, binlog purges, backups and point-in-time recoveries, and may transfer Raft leadership.
+    It also has the `replication` role's permissions.
     """
     ADMIN = 4
     """The `admin` role may change cluster members, replication channels and users, in addition to
@@ -47,21 +52,25 @@ lowest.
 
 
 def highest_role_for_rights(rights: Collection[str]) -> Role:
-    """Return the highest role that these rights give."""
+    """Return the highest admin API role (read, replication, operate or admin) that an account with
+    these privileges has, or `Role.NONE`.
+    """
     return next((role for role, right in _RIGHT_BY_ROLE.items() if right in rights), Role.NONE)
 
 
 def right_required_for_role(role: Role) -> str:
-    """Return the right that gives this role."""
+    """Return the name of the account privilege, such as `monitor`, that an account needs in order
+    to have `role` in the admin API.
+    """
     return _RIGHT_BY_ROLE[role]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Caller:
-    """The authenticated sender of a request.
+    """The authenticated sender of an admin API request, and the sender's role.
 
-    `account` is empty for the holder of a token, and if no credentials are needed. `channel` is set
-    if the account is bound to a channel.
+    `account` is the user name; it is empty if a token was used or no credentials are needed.
+    `channel` is set if the account is restricted to one replication channel.
     """
 
     role: Role
@@ -81,7 +90,9 @@ class Caller:
 
 
 CALLER_WITHOUT_AUTH: Final = Caller(role=Role.ADMIN, by="(no token is set)")
-"""The caller that is assumed for every request if the admin API has no tokens configured."""
+"""The identity, with the admin role, that every admin API request gets if no authentication is
+configured.
+"""
 ANONYMOUS_CALLER: Final = Caller(role=Role.NONE, by="(anybody)")
 """The caller that is assumed for a route which needs no credentials, such as a health check."""
 ADMIN_TOKEN_CALLER: Final = Caller(role=Role.ADMIN, by="(token)")

@@ -23,7 +23,9 @@ from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
 from kingbus.state.accounts import account_key
 
 REPLICATION = "replication"
-"""The right to register as a replica, start dumps, and see binary logs and replicas."""
+"""The account right to register as a replica, stream the binary log, and list binlog files and
+replicas, like MySQL's REPLICATION SLAVE privilege.
+"""
 
 ADMIN = "admin"
 """The account right to administer users and the cluster. It includes the `operate` right, but not
@@ -41,7 +43,7 @@ binlog dump.
 """
 
 RIGHT_PROCESS = "process"
-"""The right to see all connections."""
+"""The account right to see the connections of all users, like MySQL's PROCESS privilege."""
 
 ALL_RIGHTS = frozenset({REPLICATION, ADMIN, OPERATE, RIGHT_MONITOR, RIGHT_PROCESS})
 _NO_RIGHTS: frozenset[str] = frozenset()
@@ -50,11 +52,15 @@ _IMPLIED_RIGHTS: Mapping[str, frozenset[str]] = {
     ADMIN: frozenset({OPERATE, RIGHT_MONITOR, RIGHT_PROCESS}),
     OPERATE: frozenset({RIGHT_MONITOR, RIGHT_PROCESS}),
 }
-"""For each right, the other rights that it includes."""
+"""Maps an account right to the lesser rights that it implies. For example, `operate` implies
+`monitor` and `process`.
+"""
 
 
 def has_any_right(rights: Collection[str], *needed: str) -> bool:
-    """Return whether these rights include at least one of the `needed` rights."""
+    """Return whether an account with `rights` has at least one of the `needed` rights, directly or
+    by implication (`admin` implies `operate`).
+    """
     return any(
         right in needed or _IMPLIED_RIGHTS.get(right, _NO_RIGHTS) & set(needed) for right in rights
     )
@@ -97,7 +103,9 @@ user has one of the kingbus rights that it maps to.
 
 
 def rights_from_privileges(privileges: Iterable[str]) -> frozenset[str]:
-    """Return the rights that these MySQL privileges give together."""
+    """Convert the MySQL privilege names of a GRANT statement, such as REPLICATION SLAVE, to the set
+    of kingbus account rights that they give.
+    """
     return _NO_RIGHTS.union(*(RIGHTS_OF_PRIVILEGE[name] for name in privileges))
 
 
@@ -108,7 +116,9 @@ DYNAMIC_PRIVILEGES: Final = frozenset(
 
 
 def privileges_from_rights(rights: Collection[str]) -> list[str]:
-    """Convert rights to MySQL privileges, or return USAGE if there are none."""
+    """Convert an account's kingbus rights to the MySQL privilege names that SHOW GRANTS lists. An
+    account without rights gets USAGE.
+    """
     return [
         name for name, needed in _SHOW_GRANTS_PRIVILEGES.items() if has_any_right(rights, *needed)
     ] or ["USAGE"]
@@ -119,8 +129,8 @@ REPLICA_PASSWORD_BYTES_MAX = 32
 
 CACHED_USERS_MAX: Final = 10_000
 FAILED_LOGIN_HOSTS_MAX = 1024
-"""The most hosts whose failed logins are counted. The host with the oldest last failure is
-forgotten first.
+"""The maximum number of client addresses for which failed logins are counted. Beyond this limit,
+the address that failed longest ago is dropped.
 """
 
 UNDELAYED_LOGIN_FAILURES = 3
@@ -140,10 +150,11 @@ meanwhile, and because a container gives its next process the same id.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceAccount:
-    """The account on the source under which the relay runs the statements that it forwards for a
-    user (`--queries-as`).
+    """The MySQL account (`--queries-as`) with which kingbus logs in to the source server to run the
+    SQL queries that it forwards for a user.
 
-    The object still compares equal after its password is re-encrypted with another cluster key.
+    Comparisons ignore the encrypted password, so re-encrypting it with a new key does not count as
+    a change.
     """
 
     user: str
@@ -153,8 +164,8 @@ class SourceAccount:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerUser:
-    """An account that may log in to the relay, with its password verifier, rights and
-    restrictions.
+    """A user account that may log in to the relay, with its password hash, privileges, and
+    restrictions by host, TLS, replication channel and table.
     """
 
     name: str
@@ -163,8 +174,8 @@ class ServerUser:
     host: AccountHostPattern = MATCH_ANY_HOST
     require: AccountTlsRequirement = REQUIRE_NONE
     channel: int = 0
-    """The number of the only replication channel that the user may read and change, at any port.
-    With 0, the user gets the channel of the port that it connects to.
+    """The number of the only replication channel that this account may access. With 0, the account
+    uses the channel that is served on the port to which it connects.
     """
     end: LogEnd | None = None
     """For the temporary user of a point-in-time recovery: the position at which the binary log
@@ -175,16 +186,18 @@ class ServerUser:
     that are replaced by empty transactions.
     """
     fast_digest: bytes | None = field(default=None, repr=False)
-    """The digest for fast logins with `caching_sha2_password`, or None if a full login is needed
-    first.
+    """The stored digest for the fast authentication path of `caching_sha2_password`, or None if the
+    user must complete a full authentication first.
     """
     retained: "ServerUser | None" = field(default=None, repr=False)
     """The same user with the secondary password that RETAIN CURRENT PASSWORD has kept, if any."""
     tables: tuple[str, ...] = ()
-    """Patterns of the only tables that the user may see; empty for all."""
+    """The name patterns of the tables whose changes this user may receive. An empty tuple allows
+    all tables.
+    """
     query_forwarding_account: SourceAccount | None = None
-    """The account on the source that runs this user's statements, if they are passed on to the
-    source.
+    """The MySQL account (`--queries-as`) under which this user's SQL queries are forwarded to the
+    source server, or None if they are not forwarded.
     """
 
     @property
@@ -193,7 +206,9 @@ class ServerUser:
         return account_key(self.name, self.host.text)
 
     def accepts_same_passwords_as(self, other: "ServerUser") -> bool:
-        """Return whether both users accept exactly the same passwords."""
+        """Return whether this account and `other` have identical password hashes, for both the
+        current and the secondary password (RETAIN CURRENT PASSWORD).
+        """
         retained, others = self.retained, other.retained
         if retained is None or others is None:
             return retained is others and self.verifier == other.verifier
@@ -238,8 +253,8 @@ def new_user(
 
 
 def long_password_warning(name: str, password: str) -> str:
-    """Return a warning if the password is too long for a replica, or else "". Other clients can use
-    it.
+    """Return a warning if the password exceeds the 32 bytes that CHANGE REPLICATION SOURCE TO
+    accepts, or else an empty string. Clients other than replicas can still use such a password.
     """
     if len(password.encode()) <= REPLICA_PASSWORD_BYTES_MAX:
         return ""
@@ -250,7 +265,9 @@ def long_password_warning(name: str, password: str) -> str:
 
 
 def user_from_stored_record(user: command_pb2.User) -> ServerUser:
-    """Convert a user from the log to a `ServerUser`. Raises VerifierError and HostError."""
+    """Convert the protobuf account record from the Raft log to a `ServerUser`. Raises VerifierError
+    for an invalid password hash, and HostError for an invalid host pattern.
+    """
     return _parse_serialized_user(user.SerializeToString())
 
 
@@ -295,22 +312,22 @@ def stored_fast_auth_digest(user: command_pb2.User) -> bytes | None:
 
 
 def allows_native_password(user: command_pb2.User | None) -> bool:
-    """Return whether the user's next password is also stored for `mysql_native_password`. None
-    means a new user.
+    """Return whether to store a `mysql_native_password` hash when this account's password is set:
+    true for a new account (None), and for an account that already has such a hash.
     """
     return user is None or bool(user.native_verifier)
 
 
 def has_password(user: command_pb2.User, password: str) -> bool:
-    """Return whether a stored user has this password. This takes 50 ms, and raises
-    VerifierError.
+    """Check `password` against the account's stored hash, which takes 50 ms. Raises VerifierError
+    if the stored hash is invalid.
     """
     return user_from_stored_record(user).verifier.check_password(password.encode())
 
 
 class UserDirectory:
-    """The current users, with cached fast-login digests for the users that have completed a full
-    login.
+    """The in-memory lookup table of the accounts that may log in. It also caches the
+    `caching_sha2_password` digests that allow fast authentication after a user's first full login.
     """
 
     def __init__(self) -> None:
@@ -318,7 +335,7 @@ class UserDirectory:
         # Index the accounts by user name. Each list has the most specific host first.
         self._named: dict[str, list[ServerUser]] = {}
         self.need_certificates = False
-        """Whether any user needs a certificate to log in."""
+        """Whether at least one account must present a TLS client certificate to log in."""
         self._fast_digests: dict[str, bytes] = {}
         # Create a dummy verifier for unknown users, so that checking their password takes as long
         # as for real users and does not reveal which users exist.
@@ -329,7 +346,9 @@ class UserDirectory:
         )
 
     def replace(self, users: Collection[ServerUser]) -> None:
-        """Replace all users. A user whose password has changed needs a full login again."""
+        """Replace the set of accounts that may log in. If an account was dropped or its password
+        has changed, discard its cached `caching_sha2_password` digest.
+        """
         new = {user.key: user for user in users}
         for key, user in self._users.items():
             if key not in new or not new[key].accepts_same_passwords_as(user):
@@ -360,14 +379,14 @@ class UserDirectory:
         return next(fitting, None)
 
     def find_current_user_record(self, login: ServerUser) -> ServerUser | None:
-        """Return the current state of a user who logged in earlier, or None if the user was
-        dropped.
+        """Return the up-to-date account record for a user who logged in earlier, or None if the
+        account has since been dropped.
         """
         return self._users.get(login.key)
 
     def build_auth_account(self, name: str, user: ServerUser | None) -> auth.Account:
-        """Build the account to authenticate against. If `user` is None, the account accepts no
-        password.
+        """Build the password hashes against which the MySQL handshake checks a login as `name`. For
+        an unknown user (`user` is None), the result rejects every password.
         """
         if user is None:
             return auth.Account(user=name, verifier=None)
@@ -384,8 +403,8 @@ class UserDirectory:
         )
 
     def check_password(self, account: auth.Account, password: bytes) -> bool:
-        """Return whether this is the account's password. This takes 50 ms, even for an unknown
-        user.
+        """Return whether `password` is the account's current or secondary password. The check takes
+        50 ms even for an unknown user, so that timing does not reveal which users exist.
         """
         if account.verifier is None:
             self._nobody.check_password(password)
@@ -439,7 +458,9 @@ class FailedLogins:
         return refused_at is not None and now - refused_at < REFUSED_LOGIN_CACHE_SECONDS
 
     def login_delay_seconds(self, host: str) -> float:
-        """Return the current delay in seconds for logins from this address."""
+        """Return the seconds by which a login from `host` is delayed because of that address's
+        earlier failed logins.
+        """
         return _delay_after_failures(self._failures.get(address_group(host), 0))
 
     def record_failure_get_delay(self, host: str) -> float:

@@ -1,12 +1,7 @@
-"""The control plane: operations on the node and the cluster, and their HTTP form.
+"""The admin API: operations on the node and the cluster, and the HTTP server that exposes them.
 
-| folder | contains |
-|---|---|
-| `http` | the server, access control, and the page |
-| `service` | collects the operations, forwards them to the leader, and offers them to SQL |
-| `members`, `keys`, `users`, `channels`, `files`, `recovery` | the operations, by subject |
-| `failover` | the recorded database servers, promotions and guards |
-| `status`, `journal` | the state of the cluster, and its history |
-| `common` | what the subjects share: the record of an operation, proposals, views, the audit log |
-| `api` | the contract (bodies, replies, errors) and its client |
+`api` holds the request and reply models and the client, `http` the server and status page, and
+`service` the forwarding to the Raft leader and the SQL interface. The operations are grouped by
+topic in `members`, `keys`, `users`, `channels`, `files`, `recovery`, `failover`, `status` and
+`journal`, with shared helpers in `common`.
 """

@@ -1,9 +1,9 @@
-"""Describes an archived binlog file.
+"""Defines the object keys and the JSON metadata ("catalogue entry") of a binlog file in the
+archive.
 
-This module defines the names of a file's objects in the store and the format of its catalogue
-entry. The entry has everything that a dump needs before it reads the file. A file that has no entry
-yet is described by its pieces (the parts uploaded while the file was open). This module must not
-depend on how a file gets into the store.
+The metadata has everything that is needed to start serving a replica without downloading the file.
+A file that is still being written has no such metadata yet, and is described from its partial
+uploads. This module must not depend on how files are uploaded.
 """
 
 import json
@@ -43,8 +43,8 @@ ENTRY_FORMAT_VERSION: Final = 1
 CATALOGUE_KEY_PREFIX: Final = "catalogue/"
 FILES_KEY_PREFIX: Final = "files/"
 ENTRY_BYTES_MAX: Final = 64 << 20
-"""The size limit for a catalogue entry. Even a GTID set of a million intervals is only about 40 MB
-of text.
+"""The size limit for the JSON metadata object of one archived binlog file. Even a GTID set of a
+million intervals is only about 40 MB of text.
 """
 ENTRY_PARSE_ERRORS: Final = (
     *(ValueError, LookupError, TypeError, AttributeError, ArithmeticError, RecursionError),
@@ -83,10 +83,14 @@ class ArchivedFile:
     this field, because two leaders may describe the same file differently.
     """
     notes: str = field(default="", compare=False)
-    """The file's tables and statements, encoded by `file_notes`; empty if they are unknown."""
+    """An encoded summary of the tables and statements in this binlog file, which lets a search skip
+    the file; empty if unknown. See `file_notes`.
+    """
 
     def gtids_and_contents(self) -> tuple[GtidSet, BinlogContentSummary | None]:
-        """Return the GTIDs in the file, and its tables and statements if they are known."""
+        """Return the GTID set that this archived binlog file contains, and the summary of its
+        tables and statements, or None if there is no summary.
+        """
         return self.after.subtract(self.gtids_before), decode_search_notes(self.notes)
 
     @property
@@ -94,8 +98,9 @@ class ArchivedFile:
         return not self.row.gaps
 
     def is_continued_by(self, following: FileRow, before: GtidSet) -> bool:
-        """Return whether the file `following`, which starts at the GTID set `before`, continues
-        this file. A gap that an operator has accepted may lie between them.
+        """Return whether the binlog file `following`, whose previous GTIDs are `before`, directly
+        continues this archived file. Transactions whose loss an operator accepted with `source
+        accept-gap` may be missing in between.
         """
         if following.missing_before:
             before = before.subtract(missing_before(following))
@@ -103,8 +108,8 @@ class ArchivedFile:
 
     @property
     def key(self) -> str:
-        """The key of the archive object that stores the whole binlog file. If the file is so far
-        archived only in parts (pieces), this is the key of the last part.
+        """The archive key of the object that stores this binlog file. If the file is so far only
+        partly uploaded, this is the key of the newest part.
         """
         if self.open_file_pieces is not None and self.open_file_pieces.last is not None:
             return self.open_file_pieces.object_key(self.open_file_pieces.last)
@@ -115,7 +120,9 @@ class ArchivedFile:
         return entry_key(self.row)
 
     def object_key_of_chunk(self, number: int) -> str:
-        """Return the key of the object that stores the chunk with this number."""
+        """Return the archive key of the object that holds this binlog file's chunk (an
+        independently readable part) with the given number.
+        """
         if self.open_file_pieces is not None:
             return self.open_file_pieces.object_key(self.open_file_pieces.parts[number][0])
         return self.key
@@ -127,8 +134,8 @@ class ArchivedFile:
         return min(CHUNK_BYTES, self.size - number * CHUNK_BYTES)
 
     def read_chunk(self, store: Store, number: int) -> bytes:
-        """Read one chunk from the store and decompress it. Blocks, and raises StoreError or
-        DamagedObjectError.
+        """Download and decompress one chunk (a part of up to 4 MiB) of this archived binlog file.
+        Blocks, and raises StoreError or DamagedObjectError.
         """
         if self.open_file_pieces is not None:
             key, part = self.object_key_of_chunk(number), self.open_file_pieces.parts[number][1]
@@ -253,10 +260,10 @@ class ArchivedFile:
     def load_from_pieces(
         cls, store: Store, pieces: BinlogPieceSet, known: Self | None = None
     ) -> Self | None:
-        """Build the metadata of a binlog file from the parts (pieces) that were uploaded to the
-        archive while the file was open. Return None if they hold no complete transaction yet.
+        """Build the metadata of a not yet fully archived binlog file from the parts that were
+        uploaded while it was being written. Return None if they hold no complete transaction.
 
-        `known` is earlier metadata of the same file, which saves reading the first piece again.
+        `known` is earlier metadata of the same file, which saves reading the first part again.
         Blocks, and raises StoreError or DamagedObjectError.
         """
         if pieces.last is None:
@@ -297,8 +304,8 @@ class ArchivedFile:
         *,
         origin: RestoreMetadata,
     ) -> Self:
-        """Describe a binlog file that is so far archived only as pieces, the parts uploaded while
-        the file was open.
+        """Build the metadata of a binlog file that is not completely archived yet, and exists only
+        as the parts (`pieces`) that were uploaded while it was being written.
         """
         return cls(
             row=row,
@@ -365,5 +372,7 @@ def file_key(served_name: str, compression: str) -> str:
 
 
 def entry_key(row: FileRow) -> str:
-    """Return the key of a file's catalogue entry. The keys sort in the order of the files."""
+    """Return the archive key of a binlog file's JSON metadata object. The key begins with the
+    file's zero-padded sequence number, so keys sort oldest first.
+    """
     return f"{CATALOGUE_KEY_PREFIX}{row.ordinal:010}-{row.served_name}.json"

@@ -1,8 +1,9 @@
-"""Uploads closed binlog files to the archive, oldest first, while this node is the leader.
+"""Uploads closed binlog files to the archive (S3 or a directory), oldest first, while this node is
+the Raft leader.
 
-This module decides which files to upload, writes each file before its catalogue entry, retries
-while the store is unavailable, and reports the status. Parts of an interrupted upload are reused.
-It must not depend on the kind of store, or on how the leader is determined.
+Each file is uploaded before its JSON metadata (its catalogue entry). Failed uploads are retried,
+reusing the parts already sent. This module must not depend on the kind of storage, or on how the
+leader is determined.
 """
 
 import math
@@ -35,9 +36,11 @@ from kingbus.relay.served_rows import PurgedWhileReadingError
 from kingbus.state.gaps import get_gtids_at_end_of_file
 
 POLL_SECONDS: Final = 1.0
-"""The pause between checks for closed files; files are closed every few minutes at most."""
+"""The pause between checks for newly closed binlog files that need archiving."""
 CATALOGUE_REFRESH_SECONDS: Final = 30.0
-"""The interval for reading the catalogue again, to find files that other members have archived."""
+"""How often a node reloads the list of archived binlog files, to see the files that another node
+has uploaded.
+"""
 RETRY_SECONDS_MIN: Final = 1.0
 RETRY_SECONDS_MAX: Final = 60.0
 
@@ -61,8 +64,8 @@ class ArchiveStatus:
     error: str
     error_count: int
     files_missing: int
-    """The number of files that were purged before they were archived. Dumps cannot start before the
-    last of these files.
+    """The number of binlog files that were purged before they could be archived. Replicas cannot be
+    served from any point before the last of these files.
     """
     damage_messages: list[str]
 
@@ -101,23 +104,25 @@ class Archiver:
         self._failures: dict[str, str] = {}
         """The error message of each background task whose last attempt failed, by task name."""
         self._lacking_key: set[str] = set()
-        """The names of the tasks whose last attempt failed because of a wrong or missing encryption
-        key.
+        """The names of the archive's background tasks whose last attempt failed because of a wrong
+        or missing encryption key.
         """
         self._errors = 0
         self._reading = trio.Lock()
         self._readings_begun = self._readings_ended = 0
         self._not_read: StoreError | None = None
-        """The error of the last attempt to read the catalogue; None if that attempt succeeded."""
+        """The error of the last attempt to load the list of archived binlog files, or None if that
+        attempt succeeded.
+        """
         self._last_step: tuple[int, int] | None = None
-        """The sequence number of the binlog file that was archived last, and the number of
-        catalogue reads completed before that upload. With these, the next file of a backlog is
-        found without listing the archive.
+        """The sequence number of the most recently uploaded binlog file, and how often the archive
+        had been listed before that upload. These let the next file to upload be found without
+        listing the archive again.
         """
         self._measured_at = -math.inf
         self.also: dict[str, Callable[[], Awaitable[object]]] = {}
-        """Additional archive tasks by name. `run` repeats them, and the status shows their errors,
-        just as for the uploads.
+        """Further background tasks for the archive, such as deleting expired files, by name. `run`
+        repeats them forever, and their errors appear in the archive's status.
         """
         self._quiet_at = quiet_at
         self._quiet_since = (0, 0), 0.0
@@ -150,7 +155,9 @@ class Archiver:
 
     @property
     def catalogue_read_error(self) -> str:
-        """The reason why this node cannot read all catalogue entries; empty if it can read them."""
+        """The reason why this node does not know the complete list of archived binlog files, such
+        as a storage error or a missing encryption key; empty if the list is complete.
+        """
         catalogue = self._catalogue
         reasons = (self._not_read, *catalogue.locked.values(), *catalogue.damaged.values())
         if reason := next(filter(None, reasons), self.key_error):
@@ -162,15 +169,15 @@ class Archiver:
         )
 
     def unarchived_closed_files(self) -> list[FileRow]:
-        """Return the closed files on this node that are not archived yet, oldest first. Files whose
-        beginning was cut off are left out.
+        """Return this node's closed binlog files that are not archived yet, oldest first. Files
+        whose beginning has already been purged are omitted.
         """
         closed = [row for row in self._log.state.files if row.closed and not row.cut_position]
         return [row for row in closed if not self.is_file_archived(row)]
 
     def is_file_archived(self, row: FileRow) -> bool:
-        """Return whether exactly this file is archived. A different file with the same ordinal does
-        not count.
+        """Return whether the archive has this binlog file, with the same sequence number, name,
+        creation time and size.
         """
         file = self._catalogue.get_whole_file(row.ordinal)
         return file is not None and _is_same_file(file, row)
@@ -207,12 +214,12 @@ class Archiver:
         )
 
     def latest_recoverable_point(self) -> tuple[float | None, GtidSet]:
-        """Return the time up to which the archive is complete, and the executed GTID set at that
-        time.
+        """Return the latest time to which a database can be recovered from the archive, and the
+        executed GTID set at that time.
 
-        The time is the commit time of the last archived transaction. If no transaction has
-        followed, it is the last time at which both the log and the archive had caught up with the
-        source. The time is None if nothing is archived.
+        This is the commit time of the last archived transaction or, if the source has been idle
+        since, the last time at which the archive was known to be complete. The time is None if
+        nothing is archived.
         """
         end = self._catalogue.recoverable_until()
         if end is None:
@@ -235,8 +242,8 @@ class Archiver:
         metrics.ARCHIVE_RECOVERABLE_UNTIL.set(self.latest_recoverable_point()[0] or 0)
 
     def _count_missing_files(self) -> int:
-        """Count the files after the oldest archived file that are neither in the archive nor on
-        this node.
+        """Count the binlog files that form a hole in the history: newer than the oldest archived
+        file, but neither in the archive nor on this node.
         """
         archived, held = self._catalogue.files(), self._log.state.files
         if not archived or not held:
@@ -274,9 +281,10 @@ class Archiver:
                 self._measured_at = trio.current_time()
 
     async def step(self) -> bool:
-        """Refresh the catalogue if that is due, and archive one file.
+        """Upload the oldest closed binlog file that is not archived yet, if this node is the Raft
+        leader. Reload the list of archived files first if that is due.
 
-        Returns whether there was a file to archive. Raises ArchiveError.
+        Return whether there was a file to upload. Raises ArchiveError.
         """
         last, self._last_step = self._last_step, None
         at = self._catalogue.read_at
@@ -292,7 +300,8 @@ class Archiver:
         if not behind:
             return self._leads() and await self._archive_file_from_pieces()
         if at is not None:
-            # Read the catalogue again, because an earlier leader may have archived the file by now.
+            # Reload the list of archived files before uploading, because a previous Raft leader may
+            # have archived this binlog file meanwhile.
             await self.refresh()
             behind = self._files_to_upload()
         if behind:
@@ -318,19 +327,17 @@ class Archiver:
             return None
         if await self._runner(self._store.size, entry_key(row)) is not None:
             return None
-        # Look the file up again, because it may have been purged wholly or partly during the store
-        # requests.
+        # Look the binlog file up again, because this node may have purged all or part of it while
+        # we waited for the archive.
         row = self._log.state.file(row.ordinal)
         if row is None or row.cut_position or readings != self._readings_ended:
             return None
         return row
 
     async def _archive_file_from_pieces(self) -> bool:
-        """Archive one closed binlog file by joining the parts (pieces) that were uploaded while the
-        file was open.
-
-        This is needed for a file that this node no longer stores in full. Returns whether there was
-        such a file.
+        """Finish archiving a closed binlog file that this node has already purged, by joining the
+        parts that were uploaded while the file was being written. Return whether there was such a
+        file.
         """
         for file in self._catalogue.files():
             held = self._log.state.file(file.row.ordinal)
@@ -342,17 +349,17 @@ class Archiver:
         return False
 
     def require_key(self) -> None:
-        """Raise ArchiveKeyError if the catalogue could not be read because of a wrong or missing
-        key.
+        """Raise ArchiveKeyError if the last attempt to list the archived binlog files failed
+        because of a wrong or missing encryption key.
         """
         if isinstance(error := self._not_read, ArchiveKeyError):
             raise error.with_traceback(None)
 
     async def refresh(self) -> None:
-        """Read the catalogue's changes from the store. Raises StoreError.
+        """Reload the list of archived binlog files from the archive's storage. Raises StoreError.
 
-        All calls that arrive during one read share the next read. The first read of a large archive
-        is slow, and every replica that needs the archive waits for it.
+        Callers that arrive during a reload share the next one, because reading a large archive is
+        slow and many replicas may be waiting for it.
         """
         begun = self._readings_begun
         async with self._reading:
@@ -440,8 +447,8 @@ class Archiver:
 
     async def _write_catalogue_entry(self, file: ArchivedFile) -> None:
         entry = file.encode()
-        # Decode the catalogue entry again, so that this node caches exactly what other members will
-        # read.
+        # Parse the just encoded JSON metadata, so that this node caches exactly what other nodes
+        # will read from the archive.
         file = ArchivedFile.decode(entry, file.catalogue_entry_key)
         try:
             await self._runner(self._store.put, file.catalogue_entry_key, entry)

@@ -24,8 +24,8 @@ from kingbus.state.choice import decode_optional_gtid_set, encode_optional_gtid_
 
 BACKUPS_KEY_PREFIX: Final = "backups/"
 UNKNOWN_BACKUPS_NAME: Final = "unknown-before-restore"
-"""The name of a placeholder backup that a restore registers if the real backups are unknown. It
-prevents the deletion of any archived file.
+"""The name of a placeholder backup that is registered when a cluster is restored from an archive
+without a reliable list of backups. While it exists, no archived binlog file is deleted.
 """
 UNKNOWN_BACKUPS_WARNING: Final = (
     "the archive did not say which backups need its files, so none is deleted: register them again "
@@ -40,11 +40,15 @@ _BACKUP_LIST_KEY_PATTERN: Final = re.compile(rf"{BACKUPS_KEY_PREFIX}\d{{10}}\.js
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackupList:
-    """All backups that were registered at one moment."""
+    """The archive's copy of the list of registered database backups, from which a restored cluster
+    learns which binlog files it must keep.
+    """
 
     backups: Mapping[str, Backup]
     writer_cluster_identity: int
-    """The identity of the cluster that wrote the list; see `Origin.relay_identity_seed`."""
+    """The random id of the cluster that wrote this list of backups. It keeps one cluster from
+    overwriting another cluster's list.
+    """
     all_members_update_list: bool
     """Whether this archived list of backups can be trusted to be up to date. It is false while the
     cluster has a node of an older kingbus version, which would not update the list if it became the
@@ -72,7 +76,9 @@ class BackupList:
 
     @classmethod
     def decode(cls, data: bytes, key: str) -> Self:
-        """Parse a stored list and verify its checksum. Raises DamagedObjectError."""
+        """Parse the JSON list of registered backups that is stored in the archive under `key`.
+        Raises DamagedObjectError if it is malformed or its checksum is wrong.
+        """
         try:
             fields = json.loads(data)
             if fields.pop("crc") != _compute_json_checksum(fields):
@@ -115,7 +121,9 @@ def _compute_json_checksum(fields: Mapping[str, object]) -> str:
 
 
 def find_backup_list_keys(store: Store) -> list[str]:
-    """Return the keys of all backup lists in the store, the newest last. Raises StoreError."""
+    """Return the object keys of all versions of the archive's list of registered backups, oldest
+    first. Raises StoreError.
+    """
     return [
         key for key in store.names(BACKUPS_KEY_PREFIX) if _BACKUP_LIST_KEY_PATTERN.fullmatch(key)
     ]
@@ -127,8 +135,8 @@ def next_backup_list_key(keys: list[str]) -> str:
 
 
 def read_backup_list(store: Store, key: str) -> BackupList | DamagedObjectError:
-    """Read one backup list. If the list is unreadable, return a DamagedObjectError instead of
-    raising it. Raises StoreError.
+    """Read one version of the archive's list of registered backups. If it is corrupt or cannot be
+    decrypted, return a DamagedObjectError instead of raising it. Raises StoreError.
     """
     try:
         return read_with_retry_on_damage(
@@ -144,8 +152,8 @@ def read_backup_list(store: Store, key: str) -> BackupList | DamagedObjectError:
 
 
 def read_newest_backup_list(store: Store) -> BackupList | DamagedObjectError | None:
-    """Read the newest backup list, which is the valid one; return None if there is no list. Raises
-    StoreError.
+    """Read the current version of the archive's list of registered backups, or return None if there
+    is none. A corrupt list is returned as a DamagedObjectError. Raises StoreError.
     """
     keys = find_backup_list_keys(store)
     try:

@@ -32,7 +32,9 @@ BACKUP_LISTS_LOG_VERSION: Final = 11
 backups to the archive.
 """
 LIST_WRITE_WAIT_SECONDS_MAX: Final = 3.0
-"""How long a request that changes the backups waits for the new list to be written to the store."""
+"""How long a request that registers or unregisters a backup waits for the updated list of backups
+to be written to the archive.
+"""
 OLD_LIST_DELETIONS_MAX: Final = 10
 """The most outdated versions of the backup list that are deleted from the archive each time a new
 version is written.
@@ -42,10 +44,10 @@ _log = get_logger("archive")
 
 
 class BackupMirror:
-    """Copies the list of registered backups from the log to the archive.
+    """Copies the list of registered database backups from the Raft log to the binlog archive.
 
-    `lowest_version` returns the log version that every member understands. `has_former_key` blocks,
-    and returns whether a stored list is still encrypted with an old archive key.
+    `lowest_version` returns the newest Raft log format that all nodes support. `has_former_key` is
+    a blocking function that returns whether an archive object is still encrypted with an old key.
     """
 
     def __init__(
@@ -82,9 +84,11 @@ class BackupMirror:
             await self.step()
 
     async def sync_list_after_change(self) -> str:
-        """Write the changed list to the archive before the change is confirmed to the client.
+        """After a backup was registered or unregistered, write the new list of backups to the
+        archive before the client gets its reply.
 
-        Returns "" on success, or a warning if the write failed and `sync_list_if_due` has to retry.
+        Return "" on success, or a warning if the write failed. `sync_list_if_due` then retries
+        later.
         """
         reason = "the store does not answer"
         with trio.move_on_after(LIST_WRITE_WAIT_SECONDS_MAX):
@@ -99,8 +103,8 @@ class BackupMirror:
         return warning
 
     async def step(self) -> None:
-        """Write the log's backup list to the archive, unless the archive already has that list.
-        Raises ArchiveError.
+        """Write the current list of registered database backups to the archive, unless the
+        archive's copy is up to date. Raises ArchiveError.
         """
         async with self._lock:
             if not self._log.state.has_identity:

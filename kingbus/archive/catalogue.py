@@ -1,7 +1,8 @@
-"""Reads an archive's catalogue, which has one JSON entry for each completely archived binlog file.
+"""Caches the index of the binlog archive (its "catalogue"), which consists of one JSON metadata
+object per archived binlog file.
 
-This module keeps a node's view of all entries, which never change and so are read only once, and of
-the files that exist only as pieces. It must not depend on how a file gets into the store.
+These objects never change, so each is read only once. The cache also covers files that are so far
+only partly uploaded. This module must not depend on how files are uploaded.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -25,9 +26,9 @@ from kingbus.relay.log_end import LogEnd, last_commit_second
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartialFileLoadResult:
-    """The result of loading the parts (pieces) that were uploaded while a binlog file was open.
-    `file` is the file's new description, and `previously_cached_file` is the description that the
-    node had cached before.
+    """The result of reading the partial uploads of a binlog file that is not completely archived
+    yet. `file` is the file's new metadata. `previously_cached_file` is the metadata cached before
+    the read, which is used to detect a concurrent update.
     """
 
     ordinal: int
@@ -51,21 +52,25 @@ class Catalogue:
     def __init__(self, store: Store) -> None:
         self.store = store
         self.read_at: float | None = None
-        """The time of the last complete read of the catalogue, on trio's clock. The caller of
-        `load` sets it.
+        """The time, on trio's clock, at which the list of archived binlog files was last loaded
+        completely. The caller of `load` sets it.
         """
         self.damaged: dict[str, str] = {}
-        """The keys of the entries that cannot be parsed, each with the error message."""
-        self.corrupt: dict[str, str] = {}
-        """The keys of the entries whose files failed verification on this node, each with the error
+        """Maps the key of each unparsable JSON metadata object in the archive to the error
         message.
+        """
+        self.corrupt: dict[str, str] = {}
+        """The archived binlog files whose content failed `kingbus archive verify` on this node:
+        maps the key of each file's metadata object to the error message.
         """
         self.locked: dict[str, FormerKeyError] = {}
         """The catalogue entries that this node cannot decrypt because it lacks a former archive
         key, by object key. Their binlog files are reported as neither damaged nor deleted.
         """
         self._keys: dict[str, int] = {}
-        """The file ordinal of each loaded entry, by the entry's key."""
+        """Maps the archive key of each loaded metadata object to its binlog file's sequence
+        number.
+        """
         self._files: dict[int, ArchivedFile] = {}
         self._in_pieces: dict[int, ArchivedFile] = {}
         """The binlog files that are so far archived only as small parts (pieces), by sequence
@@ -73,8 +78,9 @@ class Catalogue:
         """
 
     def load(self) -> list[LoadedObject]:
-        """Read the objects that are new, changed or removed, and retry those that were unreadable.
-        Raises StoreError.
+        """Compare the archive's storage with this cached index, and return the metadata of the
+        binlog files that are new, changed or removed, for `update_cache`. Metadata that was
+        unreadable before is tried again. Raises StoreError.
         """
         found: list[LoadedObject] = []
         used = set(self._keys)
@@ -91,8 +97,8 @@ class Catalogue:
                 hint="check that the archive's disk is mounted; if the archive was emptied "
                 "on purpose, restart the members",
             )
-        # The store's listing may be incomplete, so each known entry that it omits is requested
-        # individually.
+        # A listing of the archive may be incomplete, so check each known metadata object that it
+        # omits individually before treating it as deleted.
         gone = sorted(known.difference(listed))
         found += [(key, None) for key in gone if self.store.size(key) is None]
         missing_keys: set[str] = set()
@@ -114,15 +120,15 @@ class Catalogue:
         return found + self._load_pieces(entered.union(self._files))
 
     def read_entry(self, key: str) -> ArchivedFile:
-        """Read and parse one entry from the store, bypassing the cache. Raises DamagedObjectError
-        or StoreError.
+        """Download and parse the JSON metadata of one archived binlog file, bypassing the cache.
+        Raises DamagedObjectError or StoreError.
         """
         read = partial(self.store.get, key, 0, ENTRY_BYTES_MAX)
         return read_with_retry_on_damage(read, partial(ArchivedFile.decode, key=key))
 
     def _load_pieces(self, entered: Collection[int]) -> list[LoadedObject]:
-        """Load the binlog files that are archived only in parts (pieces), starting at the first
-        file that has no catalogue entry.
+        """Load the metadata of the binlog files that are so far only partly uploaded. `entered`
+        holds the sequence numbers of the completely archived files, which are skipped.
         """
         last = min(entered, default=0)
         while last + 1 in entered:
@@ -192,17 +198,16 @@ class Catalogue:
                 self._in_pieces.pop(file.row.ordinal, None)
             elif key in self._keys:
                 ordinal = self._keys.pop(key)
-                # Compare the key before removing the file, because another cluster's catalogue
-                # entry may have the same file number.
+                # Remove the cached binlog file only if it belongs to the deleted metadata object,
+                # because another cluster may have archived a file with the same sequence number.
                 if ordinal in self._files and self._files[ordinal].catalogue_entry_key == key:
                     del self._files[ordinal]
 
     def require_keys(self) -> None:
-        """Raise FormerKeyError if some entries cannot be read because their encryption key is
-        missing.
+        """Raise FormerKeyError if some archived binlog files are encrypted with a key that this
+        node lacks.
 
-        Callers that need files older than the readable ones use this check, so that they do not
-        report those files as purged.
+        Call this before reporting an old file as purged, because the file may merely be unreadable.
         """
         if not self.locked:
             return
@@ -215,8 +220,8 @@ class Catalogue:
         )
 
     def update_cached_pieces(self, ordinal: int, file: ArchivedFile | None) -> None:
-        """Replace the cached description of a binlog file that is archived only in parts (pieces),
-        or remove the description if `file` is None.
+        """Replace the cached metadata of a partly uploaded binlog file, or remove it if `file` is
+        None.
         """
         if file is not None:
             self._in_pieces[ordinal] = file
@@ -227,24 +232,26 @@ class Catalogue:
         return len(self._files)
 
     def get_whole_file(self, ordinal: int) -> ArchivedFile | None:
-        """Return the binlog file with this sequence number if it is completely archived as one
-        object, and otherwise None.
+        """Return the binlog file with the sequence number `ordinal` if its upload to the archive is
+        complete. Return None if it is missing or only partly uploaded.
         """
         return self._files.get(ordinal)
 
     def entries(self) -> list[ArchivedFile]:
-        """Return the binlog files that are completely archived as one object each, oldest first."""
+        """Return the binlog files whose upload to the archive is complete, oldest first. Partly
+        uploaded files are omitted.
+        """
         return [self._files[ordinal] for ordinal in sorted(self._files)]
 
     def get_partially_archived_file(self, ordinal: int) -> ArchivedFile | None:
-        """Return the binlog file with this sequence number if it is so far archived only in parts
-        (pieces), and otherwise None.
+        """Return the binlog file with the sequence number `ordinal` if the archive so far has only
+        the parts that were uploaded while it was being written. Otherwise return None.
         """
         return self._in_pieces.get(ordinal)
 
     def file(self, ordinal: int) -> ArchivedFile | None:
-        """Return the file with this ordinal if it is closed and completely archived, whether as a
-        whole file or as pieces.
+        """Return the archived binlog file with the sequence number `ordinal`, or None unless the
+        file is closed and all its bytes are archived, in one object or several.
         """
         file = self._files.get(ordinal) or self._in_pieces.get(ordinal)
         return file if file is not None and file.row.closed else None
@@ -279,8 +286,8 @@ class Catalogue:
         )
 
     def iter_preceding_files(self, row: FileRow) -> Iterator[ArchivedFile]:
-        """Yield the archived files that directly precede this file, newest first, and stop at the
-        first gap.
+        """Yield the archived binlog files that come before the file `row`, newest first. Stop where
+        a file is missing or its GTIDs do not lead into the next file.
         """
         previous = GtidSet.decode(row.previous_gtids) if row.previous_gtids else GtidSet()
         while (file := self.file(row.ordinal - 1)) is not None:

@@ -29,15 +29,16 @@ from kingbus.node.machine import ThreadRunner
 from kingbus.relay.channel_log import ChannelLog
 
 PART_SECONDS: Final = 5.0
-"""How long one request keeps verifying chunks before it is answered. A chunk from a slow store may
-exceed this time.
+"""How long one `kingbus archive verify` request keeps checking an archived file before it replies.
+A single slow read may exceed this time.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChunkVerificationResult:
-    """The result of one verification request. `next_chunk` is where the next request continues, or
-    None at the end of the file.
+    """The result of verifying a part of an archived binlog file: the bytes checked, and any
+    `problem` found. `next_chunk` is the chunk at which the next request continues, or None at the
+    end.
     """
 
     size: int
@@ -86,7 +87,9 @@ class ArchiveChecks:
         return next(complete, None)
 
     async def files(self) -> tuple[list[ArchivedFile], list[ArchiveFault]]:
-        """Return the archived files and the faults found in the catalogue. Raises StoreError."""
+        """Reload the archive's index, and return the archived binlog files together with the faults
+        that their metadata reveals, such as missing files. Raises StoreError.
+        """
         async with self._one:
             await self._refresh()
             faults = await self._runner(lambda: list(find_catalogue_faults(self._catalogue)))
@@ -94,10 +97,9 @@ class ArchiveChecks:
             return files, [*faults, *find_gap_before_local_log(files, self._log.state.files)]
 
     async def check(self, name: str, chunk: int) -> ChunkVerificationResult | None:
-        """Verify part of a file, starting at this chunk; return None if the file or chunk does not
-        exist.
-
-        Raises StoreError.
+        """Verify the checksums of the archived binlog file `name` for a few seconds, starting at
+        the chunk numbered `chunk`. Return None if the file or chunk does not exist. Raises
+        StoreError.
         """
         async with self._one:
             file = index_files_by_name(self._catalogue.files()).get(name)

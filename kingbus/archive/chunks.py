@@ -13,8 +13,8 @@ import zstandard
 from kingbus.archive.errors import DamagedObjectError, StoreError
 
 CHUNK_BYTES: Final = 4 << 20
-"""The uncompressed size of a chunk. Each chunk is compressed separately, so that reading can begin
-at any chunk.
+"""Archived binlog files are split into chunks of this uncompressed size. Each chunk is compressed
+separately, so that reading can begin in the middle of a file.
 """
 ZSTD_LEVEL: Final = 3
 COMPRESSION_SUFFIXES: Final = {"none": "", "zstd": ".zst"}
@@ -52,10 +52,11 @@ def decompress_chunk(data: bytes, compression: str, size: int) -> bytes:
 
 
 def read_with_retry_on_damage(read: Callable[[], bytes], use: Callable[[bytes], _T]) -> _T:
-    """Call `read` and return `use(data)`. If `use` reports damage, read the data once more.
+    """Read archive data with `read` and return `use(data)`. If `use` raises DamagedObjectError,
+    read the data once more.
 
-    Raises DamagedObjectError if both reads gave the same bytes. Raises StoreError if they differ
-    and both are unusable, because then the transfer is faulty rather than the stored object.
+    Raises DamagedObjectError if both reads return the same bytes. Raises StoreError if they differ
+    and both are unusable, because the transfer is then at fault rather than the stored object.
     """
     data = read()
     try:

@@ -21,12 +21,12 @@ from kingbus.security.secrets import ClusterSecret
 ENCRYPTED_OBJECT_MAGIC: Final = b"\x89KBARC1\n"
 ENCRYPTION_HEADER_BYTES: Final = 36
 PLAINTEXT_BLOCK_BYTES: Final = 64 << 10
-"""The plaintext size of a block. The last block of an object is always shorter, and may be
-empty.
+"""Archive objects are encrypted in blocks of this many plaintext bytes. An object's last block is
+always shorter, and may be empty.
 """
 _BLOCK_OVERHEAD_BYTES: Final = 17
-"""The overhead of an encrypted block: the authentication tag, and one byte that marks the last
-block.
+"""The extra bytes in each encrypted block: the 16-byte AES-SIV authentication tag, and one byte
+that says whether this is the last block.
 """
 STORED_BLOCK_BYTES: Final = PLAINTEXT_BLOCK_BYTES + _BLOCK_OVERHEAD_BYTES
 _HEADER_KEY_ID_SLICE: Final = slice(8, 16)
@@ -72,7 +72,9 @@ def _derive_key(key: ClusterSecret, purpose: bytes, size: int) -> bytes:
 
 
 class ObjectCipher:
-    """Encrypts and decrypts the blocks of the object with this name and header."""
+    """Encrypts and decrypts the blocks of one archive object with AES-SIV. Each block is bound to
+    the object's name, header and block number, so blocks cannot be swapped.
+    """
 
     def __init__(self, key: ClusterSecret, name: str, header: bytes) -> None:
         self.header = header
@@ -81,8 +83,8 @@ class ObjectCipher:
 
     @classmethod
     def for_new_object(cls, key: ClusterSecret, name: str, start: bytes) -> Self:
-        """Create the cipher for a new object. `start` must contain at least the plaintext of the
-        first block.
+        """Create the cipher and header for a new archive object. `start` must contain at least the
+        first block's plaintext, from which the object's id is derived.
         """
         named = name.encode() + b"\0" + start[:PLAINTEXT_BLOCK_BYTES]
         object_id = hmac.digest(_derive_key(key, b"object id", 32), named, "sha256")[:16]

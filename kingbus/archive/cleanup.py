@@ -1,10 +1,10 @@
-"""Deletes old files and the remains of unfinished uploads from the archive while this node is the
+"""Deletes expired binlog files and abandoned uploads from the archive while this node is the Raft
 leader.
 
-A file's catalogue entry is deleted first, so that no new reader starts. The file's objects are
-deleted once every member has read the catalogue again. Objects are found by listing the store, so
-it does not matter which leader deleted the entry. `keep_policy` decides which files to delete. This
-module must not depend on the kind of store, or on how the leader is determined.
+A file's JSON metadata is deleted first, so that no new reader finds the file. Its data is deleted
+later, once every node has reloaded the archive's index. That data is found by listing the archive,
+so a new leader can finish the job. `keep_policy` decides which files have expired. This module must
+not depend on the kind of storage, or on how the leader is determined.
 """
 
 import math
@@ -52,7 +52,9 @@ ORPHAN_SEARCH_PAUSE_SECONDS: Final = CATALOGUE_REFRESH_SECONDS
 search lists every object in the archive.
 """
 OVER_LIMIT_REPORT_SECONDS: Final = 60.0
-"""How long the archive must stay over its limit before the status reports the excess."""
+"""How long the binlog archive must exceed its configured age or size limit before `kingbus status`
+reports that.
+"""
 ENTRY_DELETIONS_PER_ROUND: Final = 100
 """The maximum number of binlog files that are removed from the archive's catalogue before the
 leader checks again which files the cluster members are reading.
@@ -60,7 +62,9 @@ leader checks again which files the cluster members are reading.
 ABANDONED_UPLOAD_AGE_SECONDS: Final = 2 * 86400.0
 """The age after which an unfinished upload counts as abandoned and is aborted."""
 CLEANUP_INTERVAL_SECONDS: Final = 86400.0
-"""The interval between two searches for abandoned uploads and orphaned objects."""
+"""The interval between routine searches of the archive for abandoned uploads, and for data of
+binlog files that have already been removed from its index.
+"""
 
 _log = get_logger("archive")
 
@@ -75,8 +79,8 @@ class _DeletionGracePeriods:
 
     def __init__(self) -> None:
         self.over_before = 0
-        """The binlog files with a lower sequence number were removed from the catalogue long enough
-        ago that their data can be deleted.
+        """The binlog files with a lower sequence number than this were removed from the archive's
+        index so long ago that no node can start reading them, so their data may be deleted.
         """
         self._running: deque[tuple[float, int]] = deque()
         """The pending delays before archived data may be deleted, as (end time, file sequence
@@ -197,8 +201,8 @@ class ArchiveCleaner:
             # limit.
             self._excess = None
             return False
-        # Delete nothing while old catalogue entries cannot be decrypted, because deleting later
-        # files would leave a gap.
+        # Delete nothing while some old archived files cannot be decrypted. Those files would
+        # remain, and deleting newer ones would leave a hole in the binlog history.
         if self._catalogue.locked:
             await self._record_over_limit_reason(now, ())
             return False
@@ -234,8 +238,8 @@ class ArchiveCleaner:
             _log.info("aborted uploads that nobody finished", uploads=dropped)
 
     async def _files_being_read(self) -> set[str] | None:
-        """Return the names of the files that any member is reading; None if they are unknown at the
-        moment.
+        """Return the names of the archived binlog files that any node is currently reading, which
+        must not be deleted. Return None if that is unknown.
         """
         read = await self._read()
         return None if read is None else {_binlog_name_from_key(each) for each in read}
@@ -308,8 +312,8 @@ class ArchiveCleaner:
             _log.info("deleted a file from the archive", file=file.row.served_name)
 
     def _update_grace_periods(self) -> None:
-        """Start the delay after which a file's data may be deleted, for the files that were removed
-        from the catalogue since the last call.
+        """Start the waiting period for binlog files that were just removed from the archive's
+        index. Their data is deleted only afterwards, when no node can begin reading them any more.
         """
         files = self._catalogue.entries()
         oldest = min(files[0].row.ordinal, self._log.state.files[0].ordinal) if files else 0
@@ -329,14 +333,17 @@ class ArchiveCleaner:
                 return
             if row.served_name in names:
                 swept_before = min(swept_before, row.ordinal)
-            # Confirm with the store that the file has no catalogue entry before deleting its data.
-            # The entry may have a newer format, or be omitted from an incomplete listing.
+            # Before deleting a binlog file's data, check directly that its metadata object is gone.
+            # The cached index may lack a file because of an incomplete listing or an unknown
+            # metadata format.
             elif await self._runner(self._store.size, entry_key(row)) is None:
                 await self._runner(self._store.delete, key)
         self._swept_before, self._swept_at = swept_before, trio.current_time()
 
     def _list_stored_objects(self) -> dict[str, str]:
-        """List the keys of all stored files and pieces, each with the name of its binlog file."""
+        """Map the key of every archive object that holds binlog data, whether a whole file or a
+        partial upload, to the binlog file's name.
+        """
         found = {key: _binlog_name_from_key(key) for key in self._store.names(FILES_KEY_PREFIX)}
         for pieces in find_pieces(self._store.names(PIECES_KEY_PREFIX)):
             found |= {pieces.object_key(piece): pieces.name for piece in pieces.all}

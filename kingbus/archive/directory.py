@@ -22,14 +22,14 @@ class DirectoryStore:
     """A `store.Store` that keeps each object as a file below a directory."""
 
     def __init__(self, path: Path, *, owner: str) -> None:
-        """Set up the store. `owner` becomes part of the names of unfinished files, so that no other
-        process writes to them.
+        """Set up an archive in the directory `path`. `owner` is added to the names of temporary
+        `.partial` files, so that two nodes never write to the same temporary file.
         """
         self._path = path
         self._suffix = f".{owner}{_PARTIAL_FILE_SUFFIX}"
         self._seen: set[str] = set()
-        """The folders that have been seen to exist. kingbus never removes a folder, so a missing
-        folder means that the disk is not mounted.
+        """The subfolders of the archive that have been seen to exist. kingbus never removes one, so
+        if one disappears, the archive's disk is assumed to be unmounted.
         """
 
     @property
@@ -68,7 +68,8 @@ class DirectoryStore:
         path = self._path_for_key(key)
         try:
             self._require_mounted()
-            # Members that run as different users share the directory through its group.
+            # Make the folder group-writable, because nodes that share the archive directory may run
+            # as different OS users.
             make_directory(path.parent, mode=0o770)
             return DirectoryUpload(path, path.with_name(path.name + self._suffix))
         except OSError as error:

@@ -45,13 +45,12 @@ ARCHIVE_DUMPS_MAX: Final = 16
 replica takes about 20 MB of memory in the node's own process.
 """
 STORE_RETRY_TIMEOUT_SECONDS: Final = 30.0
-"""How long an unavailable store is retried while a replica waits. The replica receives nothing
-meanwhile, so the time is also capped at its heartbeat period; replicas time out only after a
-multiple of that period.
+"""How long reads from an unavailable archive are retried while a replica waits for events. The
+replica receives nothing meanwhile, so its heartbeat period also caps this time.
 """
 RETRY_SECONDS_MIN: Final = 0.1
-"""The first retry delay. It is small so that an interrupted request can be repeated even within a
-short heartbeat period.
+"""The first delay before retrying a failed read from the archive. It is short so that a retry fits
+even into a replica's short heartbeat period.
 """
 RETRY_SECONDS_MAX: Final = 1.0
 CATALOGUE_FRESH_SECONDS: Final = 5.0
@@ -96,7 +95,9 @@ class ArchiveDumper:
         """
 
     def files(self) -> list[FileRow]:
-        """Return the archived files in which a dump may start, oldest first."""
+        """Return the archived binlog files from which a replica can start replicating, oldest
+        first.
+        """
         return [file.row for file in self.state.contiguous_archived_files()]
 
     def purged(self) -> GtidSet:
@@ -178,15 +179,15 @@ class ArchiveDumper:
         )
 
     async def _needs_archive(self, request: DumpRequest) -> bool:
-        """Return whether a dump starts in an archived file. Raises DumpRefusedError if the archive
-        cannot be read to find out.
+        """Return whether a replica's binlog request starts in a file that only the archive still
+        has. Raises DumpRefusedError if the archive cannot be read to find out.
         """
         if not self._starts_before_local_log(request):
             return False
         if self._starts_in_archive(request):
             return True
-        # The store's listing may be stale or incomplete, so read it twice. A replica stops
-        # permanently if its file is found neither in the log nor in the archive.
+        # List the archive up to twice, because a listing may be stale or incomplete, and wrongly
+        # reporting a binlog file as purged would stop the replica permanently.
         for _ in range(0 if self._is_catalogue_fresh() else 2):
             try:
                 await self._with_retries(self._refresh, request)
@@ -200,8 +201,8 @@ class ArchiveDumper:
         return False
 
     def _starts_before_local_log(self, request: DumpRequest) -> bool:
-        """Return whether the dump asks for a file or for transactions that the node's log does not
-        contain.
+        """Return whether a replica asks for a binlog file or for transactions that are not among
+        this node's local binlog files.
         """
         state = self._log.state
         if not state.files:
@@ -211,8 +212,8 @@ class ArchiveDumper:
         if request.file_name:
             return state.find_file_by_name(request.file_name) is None
         if request.gtid_set is None:
-            # A dump that names neither a file nor a GTID set starts at the oldest file, which may
-            # be in the archive.
+            # A replica that requests neither a binlog file nor a GTID set starts at the oldest
+            # file, which may exist only in the archive.
             return True
         # A replica need not have the transactions that an operator declared lost with `kingbus
         # source give-up`. A point-in-time recovery does need them, because it may restore to a time
@@ -250,8 +251,8 @@ class ArchiveDumper:
         return await self._with_retries(once, request)
 
     async def _with_retries(self, call: Callable[[], Awaitable[_T]], request: DumpRequest) -> _T:
-        """Call the store, and retry after a StoreError until the time limit or the replica's
-        heartbeat period has passed. Then raise the error.
+        """Run an archive read for a replica, retrying after each StoreError. Re-raise the error
+        once the retry timeout or the replica's heartbeat period would be exceeded.
         """
         timeout = min(self._retry_for_seconds, request.heartbeat_period_s or math.inf)
         give_up_at = trio.current_time() + timeout

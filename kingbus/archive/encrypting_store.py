@@ -1,9 +1,9 @@
-"""Wraps every store, to encrypt objects on writing and decrypt them on reading.
+"""Wraps the archive's storage (S3 or a directory), to encrypt objects on writing and decrypt them
+on reading. Sizes and offsets refer to the plaintext, and every call blocks.
 
-This module decides which key is used. Sizes and ranges refer to the plaintext. Each key that was
-ever used has a marker object in the store, and only a member with the newest key may write. A
-member that lacks this key therefore adds neither plaintext nor objects that other members cannot
-read. Every call blocks.
+For each encryption key ever used, the archive holds a small marker object named after the key's id.
+Only a node with the newest key may write, so no node adds plaintext or objects that the others
+cannot read.
 """
 
 import re
@@ -52,12 +52,13 @@ _ALWAYS_ENCRYPTED_TEXT: Final = b"This archive was empty when it got its first k
 
 
 class EncryptingStore:
-    """A `store.Store` that encrypts the objects of another store. `get` may also raise
-    DamagedObjectError.
+    """An archive store that encrypts and decrypts the objects of another store. `get` raises
+    DamagedObjectError if decryption fails.
 
-    Without `keys` it writes plaintext, or refuses to write if the archive is encrypted. `origin`
-    names the source of the keys in error messages. `reads_clear` allows or forbids reading
-    unencrypted objects; by default they are read only if the archive began unencrypted.
+    Without `keys` it writes plaintext, or refuses to write if the archive is already encrypted.
+    `origin` names the setting that supplies the keys, for error messages. `reads_clear` allows or
+    forbids reading unencrypted objects; by default they are read only if the archive began
+    unencrypted.
     """
 
     def __init__(
@@ -71,8 +72,8 @@ class EncryptingStore:
         self._store = store
         self.keys = keys
         self.obstacle: Callable[[], str] = lambda: ""
-        """Returns the reason why an unencrypted archive must not be encrypted yet, or "" if
-        encryption may begin.
+        """A function that returns why encryption must not be switched on yet for a so far
+        unencrypted archive, or "" if it may.
         """
         self._reads_clear = reads_clear
         self._was_never_clear = False
@@ -100,8 +101,8 @@ class EncryptingStore:
         return read_key_id(header, key) if is_encrypted(header) else ""
 
     def is_not_under_current_key(self, key: str) -> bool:
-        """Return whether an object was written with anything other than the archive's current
-        key.
+        """Return whether the archive object `key` needs re-encrypting, because it is unencrypted or
+        uses an older encryption key. Always false if this node has no encryption keys.
         """
         return self.keys is not None and self.key_id_of(key) != self.current_key_id()
 
@@ -126,7 +127,8 @@ class EncryptingStore:
         else:
             names += self._store.names(PIECES_KEY_PREFIX)
         for name in names:
-            # Ignore damaged entries here, because the catalogue reports them.
+            # Skip an object whose encryption header is damaged. That is not a key problem, and it
+            # is reported when the archive's index is loaded.
             with suppress(DamagedObjectError):
                 if key_id := self.key_id_of(name):
                     self._require_encryption_key(key_id)
@@ -134,10 +136,10 @@ class EncryptingStore:
                     self._require_plaintext_allowed(name)
 
     def key_for_writing(self) -> ClusterSecret | None:
-        """Return the archive's newest key, or None for an unencrypted archive.
+        """Return the encryption key for new archive objects, or None for an unencrypted archive.
 
-        If the first key of `keys` has never been used, write its marker, which makes it the newest
-        key.
+        If the first configured key is new to the archive, record its id there, which makes it the
+        current key for all nodes.
         """
         keys, markers = self.keys, self._list_key_markers()
         number, newest = max(markers, default=(0, ""))
@@ -146,7 +148,8 @@ class EncryptingStore:
             return current
         if current is None and (obstacle := self.obstacle()):
             raise StoreError(obstacle)
-        # A conflict is harmless: it means that another member has already recorded the new key.
+        # Ignore a conflict, which only means that another node has already recorded the new
+        # encryption key in the archive.
         with suppress(ConflictError):
             self._store.put(f"{KEY_MARKERS_PREFIX}{number + 1:010}-{keys.key_id}", _MARKER_TEXT)
             # Record that the archive was empty when encryption began, so that it never held
@@ -219,12 +222,15 @@ class EncryptingStore:
             found = self._store.get(key, start, size_max)
             if start or not is_encrypted(found):
                 return found
-        # Headers are not cached, because an object may be deleted and archived again.
+        # Read the object's encryption header every time instead of caching it, because the object
+        # may have been deleted and uploaded again.
         read = partial(self._read_stored_range, key, start, size_max)
         return read_with_retry_on_damage(read, partial(self._decrypt_range, key, start, size_max))
 
     def _read_stored_range(self, key: str, start: int, size_max: int) -> bytes:
-        """Read an object's header, followed by the stored bytes that cover this plaintext range."""
+        """Read an archive object's encryption header, followed by the encrypted blocks that hold
+        `size_max` plaintext bytes from offset `start`.
+        """
         blocks = _blocks_covering_range(start, size_max)
         size = len(blocks) * STORED_BLOCK_BYTES
         if not blocks.start:
@@ -291,15 +297,16 @@ class EncryptingStore:
 
 
 def _blocks_covering_range(start: int, size: int) -> range:
-    """Return the numbers of the blocks that cover a range plus one byte. The extra byte makes a
-    read up to the end also verify the last block.
+    """Return the numbers of the encrypted blocks that hold `size` plaintext bytes from `start`,
+    plus one more byte. With that byte, a read up to the end includes the final block, which proves
+    that the object is not truncated.
     """
     return range(start // PLAINTEXT_BLOCK_BYTES, (start + size) // PLAINTEXT_BLOCK_BYTES + 1)
 
 
 class _UploadWithFinalCheck:
-    """A `store.Upload` that calls `check` before it finishes. `check` raises an error if the object
-    must not be created.
+    """Wraps an upload to the archive, and calls `check` just before completing it. `check` raises
+    an error if the object must not be created, for example because the encryption key has changed.
     """
 
     def __init__(self, upload: Upload, check: Callable[[], None]) -> None:
@@ -315,8 +322,8 @@ class _UploadWithFinalCheck:
 
 
 class _EncryptingUpload:
-    """A `store.Upload` that encrypts the data. The encrypted bytes are split into new parts,
-    because all parts must have the same size.
+    """Wraps an upload to the archive, and encrypts its data. The ciphertext is regrouped into parts
+    of `PART_BYTES`, because all parts but the last must have the same size.
     """
 
     def __init__(self, upload: Upload, encryption: ObjectEncryptor) -> None:

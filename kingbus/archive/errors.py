@@ -8,13 +8,15 @@ class ArchiveError(KingbusError):
 
 
 class StoreError(ArchiveError):
-    """The store is unavailable or full, or it refused the request. The caller should try again
-    later.
+    """The archive's storage (S3 or a directory) is unavailable or full, or refused the request. The
+    caller should retry later.
     """
 
 
 class ConflictError(ArchiveError):
-    """An object of that name exists already, with other content. It is not replaced."""
+    """The archive already has an object with this key but different content. Archive objects are
+    never overwritten.
+    """
 
     hint = (
         "the archive may belong to another cluster: choose another place (archive.to), or move "
@@ -23,14 +25,14 @@ class ConflictError(ArchiveError):
 
 
 class DamagedObjectError(ArchiveError):
-    """An object does not match its catalogue entry, or an entry is invalid. A second read has
-    confirmed the damage.
+    """An object in the binlog archive is corrupt: a file does not match its recorded size or
+    checksum, or its JSON metadata is invalid. Reading it a second time gave the same bytes.
     """
 
 
 class ArchiveKeyError(StoreError):
-    """The encryption key is wrong or missing. As with any StoreError, no object counts as damaged
-    or absent because of this error.
+    """The archive's encryption key is wrong or missing on this node. The affected objects must not
+    be treated as corrupt or deleted.
     """
 
 

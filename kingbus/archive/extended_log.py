@@ -1,13 +1,10 @@
-"""Presents the archived files and the node's log as one continuous log, for a single dump.
+"""Presents the archived binlog files followed by the node's local files as one continuous binary
+log, for streaming to one replica.
 
-This module determines which archived files lead without a gap to the start of the log, and reads
-them batch by batch. A dump uses the result like the log itself, so all decisions about what to send
-(ROTATE events, positions, skipped transactions) stay in one place. Files that the node still stores
-are read from the log. This module must not depend on sockets, or on how a file gets into the
-archive.
-
-Files are read forwards; to go back, a file is read again from its start. Only a few batches are in
-memory.
+The result has the same interface as the local log, so the code that decides what to send needs no
+special case for the archive. Files that the node still has are read locally. Archived files are
+read only forwards, with a few batches of events in memory; going back restarts the file. This
+module must not depend on sockets, or on how files are uploaded.
 """
 
 from collections import deque
@@ -46,8 +43,8 @@ from kingbus.state.gaps import missing_before
 from kingbus.state.rising_names import MonotonicFileNames
 
 ROWS_PER_READ_MIN: Final = 2
-"""The minimum number of index rows (one per batch of events) that `read_rows` returns if that many
-exist. A binlog dump reads its current row again, so it needs two to advance.
+"""The minimum number of event batches that `read_rows` lists if that many exist. The code that
+streams to a replica rereads its current batch, so it needs two to make progress.
 """
 
 _T = TypeVar("_T")
@@ -64,8 +61,8 @@ class StateWithArchive:
         self._catalogue = catalogue
 
     def contiguous_archived_files(self) -> list[ArchivedFile]:
-        """Return the archived files that lead without a gap to the node's oldest file, oldest
-        first.
+        """Return the unbroken sequence of archived binlog files that directly precedes this node's
+        oldest local file, oldest first.
         """
         held = self._live().files
         return list(self._catalogue.iter_preceding_files(held[0]))[::-1] if held else []
@@ -166,8 +163,8 @@ class StateWithArchive:
 
 
 class LogWithArchive:
-    """A `served_rows.ReadableBinlog` that gives one dump the archived files followed by the node's
-    log.
+    """A reader, for one replica's binlog stream, that returns events from the archived binlog files
+    and then continues with the node's local files.
     """
 
     def __init__(
@@ -195,8 +192,8 @@ class LogWithArchive:
         self._file: ArchivedFile | None = None
         self._stream: FileStream | None = None
         self._next_chunk = 0
-        # The window holds the event batches that are in memory. The first is the batch that the
-        # dump is sending, which may belong to the previous file.
+        # The batches of binlog events that are currently in memory. The first is the batch being
+        # sent to the replica, and may belong to the previous file.
         self._window: _IndexedBatchQueue = deque()
 
     @property
@@ -275,7 +272,9 @@ class LogWithArchive:
                 return rows + held_rows
 
     async def _next_archived_file(self) -> ArchivedFile | None:
-        """Return the next archived file, or None if the next file is in the node's log."""
+        """Return the archived binlog file that follows the one being read, or None if the node has
+        the next file locally. Raises PurgedWhileReadingError if neither has it.
+        """
         assert self._file is not None
         ordinal = self._file.row.ordinal + 1
         for fresh in (False, True):
@@ -402,7 +401,9 @@ class LogWithArchive:
 
 
 def _is_first_row(row: IndexedBatchMetadata, file: ArchivedFile) -> bool:
-    """Return whether an index row describes the first batch of events in the archived file."""
+    """Return whether `row` describes the batch of events at the very start (position 4) of the
+    archived binlog file.
+    """
     return (row.batch_row.file, row.batch_row.start_position) == (
         file.row.ordinal,
         FIRST_EVENT_POSITION,

@@ -1,9 +1,8 @@
-"""Encodes an archived file's notes, which list its tables and statements so that a search can skip
-the file without fetching it.
+"""Encodes the summary of an archived binlog file's tables and statements, which lets a search skip
+the file without downloading it.
 
-The notes are one string in the file's catalogue entry: a `relay.contents.BinlogContentSummary`,
-compressed with zstd and encoded in Base64. Every node keeps all entries in memory, so the string is
-decoded only for a search.
+The summary (`BinlogContentSummary`) is compressed with zstd and stored in base64 in the file's JSON
+metadata. Every node keeps all metadata in memory, so a summary is decoded only during a search.
 """
 
 from base64 import b64decode, b64encode
@@ -62,8 +61,9 @@ async def collect_file_contents(log: ReadableBinlog, file: FileRow) -> BinlogCon
 def _merge_indexed_summaries(
     whole: BinlogContentSummary, rows: list[IndexedBatchMetadata]
 ) -> tuple[BinlogContentSummary, list[IndexedBatchMetadata]]:
-    """Add the tables and statements that are summarized in index rows to `whole`. Return the result
-    and the rows without a summary, whose events must be parsed.
+    """Merge into `whole` the precomputed summaries of tables and statements that the event batches
+    in `rows` have. Return the merged summary, and the batches without a summary, whose events must
+    be parsed.
     """
     unnoted = []
     for row in rows:

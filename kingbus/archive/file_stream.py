@@ -1,9 +1,9 @@
-"""Converts an archived file back into batches and their index rows, as if the file were still in
-the log.
+"""Converts an archived binlog file into the batches of events that are sent to replicas, just as if
+it were read from the node's local log.
 
-This module turns the file's bytes into MySQL packets, and the receiver's code splits the packets
-into batches. Only one chunk, one batch and one packet are in memory at a time. This module must not
-depend on where chunks come from, or on who uses the batches.
+The file's bytes are wrapped in MySQL packets and passed to the same parser that handles a live
+source. Only a small part of the file is in memory at a time. This module must not depend on where
+the bytes come from or who uses the batches.
 """
 
 from collections.abc import Iterator
@@ -34,26 +34,31 @@ hold the ROTATE and FORMAT_DESCRIPTION events.
 
 
 def first_synthetic_index(ordinal: int) -> int:
-    """Return the synthetic log index of the first event batch in an archived file. A file with a
-    single batch uses `last_synthetic_index` instead.
+    """Return the index of the first batch of events in the archived binlog file numbered `ordinal`.
+    Archived files have no Raft log indexes, so each gets a reserved range of artificial ones. A
+    file's final batch always gets `last_synthetic_index`, even if it is the only batch.
     """
     return ARCHIVED_ROW_INDEX_BASE + (ordinal << ROW_NUMBER_BITS)
 
 
 def last_synthetic_index(ordinal: int) -> int:
-    """Return the synthetic log index of the last event batch in an archived file."""
+    """Return the highest of the artificial Raft log indexes that are reserved for the archived
+    binlog file numbered `ordinal`. The file's last batch of events gets this index.
+    """
     return first_synthetic_index(ordinal + 1) - 1
 
 
 def file_ordinal_for_index(index: int) -> int:
-    """Return the sequence number of the archived file to which a synthetic log index belongs."""
+    """Return the sequence number of the archived binlog file whose reserved range of artificial
+    Raft log indexes contains `index`.
+    """
     return (index - ARCHIVED_ROW_INDEX_BASE) >> ROW_NUMBER_BITS
 
 
 def copy_with_archive_indexes(row: FileRow) -> FileRow:
-    """Copy a binlog file's metadata, and give the copy the range of synthetic log indexes that is
-    reserved for the archived file. The whole range is used because the number of event batches is
-    unknown.
+    """Copy an archived binlog file's metadata, replacing its first and last Raft log index by the
+    range of artificial indexes under which the file is served. The whole reserved range is used,
+    because the number of event batches is unknown.
     """
     served = FileRow()
     served.CopyFrom(row)
@@ -105,8 +110,8 @@ class FileStream:
         self._stream = create_ingest_stream(file.row, file.gtids_before.copy(), gtid_mode=gtid_mode)
 
     def feed(self, data: bytes) -> list[tuple[IndexedBatchMetadata, ServedBatch]]:
-        """Add the next bytes of the file, and return the batches that are now complete. Raises
-        DamagedObjectError.
+        """Parse the next bytes of the archived binlog file, and return the batches of events that
+        are now complete. Raises DamagedObjectError for invalid events.
         """
         try:
             for packets in self._packets.feed(data):
@@ -116,7 +121,9 @@ class FileStream:
             raise self._damage_error(str(error)) from error
 
     def finish(self) -> list[tuple[IndexedBatchMetadata, ServedBatch]]:
-        """Return the remaining batches after all bytes have been fed. Raises DamagedObjectError."""
+        """Return the last batches of events after the whole archived binlog file was passed to
+        `feed`. Raises DamagedObjectError if the file is truncated.
+        """
         try:
             if self._packets.ends_inside_event:
                 raise self._damage_error("the archived binlog file ends inside an event")
@@ -168,8 +175,8 @@ class FileStream:
 
 
 class FilePackets:
-    """Converts a binlog file into the packets of a dump: a ROTATE event, the file's events, and a
-    heartbeat for each gap.
+    """Converts a binlog file into the MySQL packets that a source would send for it: a ROTATE
+    event, the file's events, and a heartbeat wherever a range of positions was skipped.
     """
 
     def __init__(self, row: FileRow, shown: str) -> None:
@@ -226,10 +233,11 @@ class FilePackets:
         del unread[:at]
 
     def final_rotate_packet(self) -> bytes:
-        """Return a final ROTATE packet if the file has only one event, and otherwise no bytes.
+        """Return an artificial ROTATE packet if the binlog file has only one event, and otherwise
+        no bytes.
 
-        Without that packet the stream would keep waiting for a PREVIOUS_GTIDS event, which MySQL
-        5.6 does not write when GTIDs are off.
+        Without it, the parser would keep waiting for a PREVIOUS_GTIDS event, which MySQL 5.6 does
+        not write when GTIDs are off.
         """
         if self._sequence != _SEQUENCE_AFTER_FIRST_EVENT:
             return b""

@@ -19,7 +19,9 @@ from kingbus.node.machine import ThreadRunner
 from kingbus.pb.record_pb2 import FileRow
 
 PART_BYTES: Final = 8 << 20
-"""The size of a part: S3 requires at least 5 MiB, and at most ten thousand parts per object."""
+"""The size of each part of a multipart upload. S3 requires at least 5 MiB per part, and allows at
+most 10,000 parts per object.
+"""
 
 
 class FileUpload:
@@ -88,8 +90,8 @@ class FileUpload:
         return file
 
     async def _matches_stored_object(self, file: ArchivedFile) -> bool:
-        """Return whether the file's object in the store has exactly the content that this entry
-        describes.
+        """Return whether the object that already exists in the archive has the same size and
+        SHA-256 as the binlog file that `file` describes.
         """
         if await self._runner(self._store.size, file.key) != sum(file.stored_chunk_sizes):
             return False
@@ -131,8 +133,8 @@ class FileUpload:
 
 
 class _ExistingObjectComparison:
-    """Replaces an upload if the object already exists. It compares the data with the stored object,
-    and raises ConflictError if they differ.
+    """Stands in for an upload when the archive object already exists. Instead of writing, it
+    compares the data with the stored object, and raises ConflictError if they differ.
     """
 
     def __init__(self, store: Store, key: str) -> None:

@@ -1,12 +1,13 @@
-"""Decides which archived files may be deleted. This module must not depend on clocks, stores or
-readers.
+"""Decides which binlog files may be deleted from the archive (S3 or a directory). This module must
+not depend on clocks, stores or readers.
 
-* Files are deleted oldest first, so that the remaining files have no gap.
-* A file is deleted if it is too old, or while the archive is too large. As in the log, age counts
-  from the time when the file was received, not from the timestamps of its events.
-* A file is kept if the log still has it (it would be archived again), if it is being read, or if a
-  registered backup lacks its transactions. All later files are then kept too. The newest file is
-  always kept.
+Files are deleted oldest first, so that the remaining files are consecutive. A file is deleted if it
+is too old, or while the archive is too large. Age counts from the time when the relay received the
+file, not from the timestamps of its events.
+
+A file is kept if the node still stores it locally (it would be archived again), if it is being
+read, or if a registered database backup lacks its transactions. All later files are then kept too.
+The newest file is always kept.
 """
 
 import sys
@@ -83,17 +84,19 @@ def select_files_to_delete(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OverLimitReport:
-    """The number of files beyond the archive's limit, and the reason why some of them cannot be
-    deleted.
+    """Describes an archive that exceeds its age or size limit: how many binlog files are in excess,
+    and why they cannot all be deleted.
     """
 
     excess_file_count: int
     oldest_file_within_limit: str
-    """The name of the oldest file that is within the limit."""
+    """The name of the oldest archived binlog file that the archive's age and size limits still
+    allow.
+    """
     reason: RetentionReason
     name: str
-    """The name of the backup or recovery that needs the files, or else the name of the oldest file
-    that must be kept.
+    """The name of the backup or point-in-time recovery that prevents the deletion of old archived
+    binlog files. For other causes, the name of the oldest binlog file that must be kept.
     """
 
 
@@ -145,8 +148,8 @@ def stored_bytes(file: ArchivedFile) -> int:
 def _is_in_all_backups(
     file: ArchivedFile, following: ArchivedFile, backups: Iterable[Backup], given_up: GtidSet | None
 ) -> bool:
-    """Return whether every backup contains all transactions of the file, so that no backup needs
-    the file.
+    """Return whether every registered database backup already contains all transactions of this
+    archived binlog file, so that no backup needs the file to be rolled forward.
     """
     own = file.after.subtract(file.gtids_before).subtract(given_up or GtidSet())
     # Without `gtid_strict_mode`, MariaDB's sequence numbers can decrease within a domain. A backup

@@ -1,8 +1,8 @@
-"""Reloads a node's archive keys from its key file, and detects early if they do not match the
-archive.
+"""Reloads the encryption keys of the binlog archive from the node's key file, and detects early if
+the keys do not match the archive.
 
-Every member does this, not only the leader. The first member with a key marks the archive as
-encrypted, which stops a leader that lacks the key from writing. This module must not depend on
+Every cluster member does this, not only the leader. The first member with a key marks the archive
+as encrypted, which stops a leader that lacks the key from uploading. This module must not depend on
 where the keys come from.
 """
 
@@ -39,7 +39,9 @@ class ArchiveKeyFileWatcher:
         self._knows_versions = knows_versions
         self._is_marked = False
         self._checked: list[str] = []
-        """The ids of the keys that last passed the check against the archive."""
+        """The ids of the encryption keys that were last verified against the archive. The keys are
+        verified again when the key file has different ids.
+        """
         self._last_obstacle = self.describe_encryption_blocker()
         """The last known reason why encrypting the archive must not begin yet, or "". It is cached
         for the threads that write to the archive, because they must not read the cluster's state.
@@ -47,8 +49,8 @@ class ArchiveKeyFileWatcher:
         store.obstacle = lambda: self._last_obstacle
 
     def describe_encryption_blocker(self) -> str:
-        """Return the reason why some member might still write unencrypted files; empty if all
-        members can encrypt.
+        """Return a message that names the cluster members whose kingbus version cannot encrypt
+        archived binlog files, or "" if all members can.
         """
         if names := ", ".join(self._too_old()):
             return (
@@ -58,9 +60,9 @@ class ArchiveKeyFileWatcher:
         return ""
 
     async def step(self) -> None:
-        """Reload the key file and check its keys against the archive.
+        """Reload the encryption key file, and check that its keys match the binlog archive.
 
-        Raises ArchiveError. While the file is unreadable, the previous keys stay in use.
+        Raises ArchiveError. While the key file is unreadable, the previous keys stay in use.
         """
         self._last_obstacle = self.describe_encryption_blocker()
         await self._runner(

@@ -16,21 +16,23 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.relay_state import RelayState
 
 EARLIER_FILE_NAMES_MAX: Final = 10_000_000
-"""The maximum number of file names in an entry. No relay ever has this many files, so a larger
-number means that the entry is damaged.
+"""The maximum number of earlier binlog file names that an archived file's metadata may list. No
+relay has this many files, so a larger number means that the metadata is damaged.
 """
 _NUMBERED_NAME_PATTERN: Final = re.compile(r"(.*\.)(\d{1,18})")
 
 FileNameRange = tuple[str, int, int]
-"""A series of consecutively numbered binlog file names, as (first name, count, epoch). An epoch
-numbers the files of one source server.
+"""A series of consecutively numbered binlog file names, as (first name, count, epoch). For example,
+("binlog.000007", 3, 1) stands for files 7 to 9. The epoch is a counter that the relay increases
+when a new source does not continue the stored files.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestoreMetadata:
-    """The source and relay that an archived file came from. Entries written by earlier versions may
-    lack any of the fields.
+    """The metadata that is archived with each binlog file so that a lost cluster can be restored:
+    the source server, the relay's identity, and the names of earlier files. Archives from older
+    kingbus versions may lack any field.
     """
 
     source: ReceiverSession | None = None
@@ -44,8 +46,8 @@ class RestoreMetadata:
     archived.
     """
     relay_identity_seed: int = 0
-    """The random number from which the relay's server id and UUID are derived. With 0, they are
-    derived from the cluster id.
+    """The random number from which the relay derives the `server_id` and `server_uuid` that it
+    shows to MySQL servers. If this number is 0, the cluster id is used instead.
     """
 
     @classmethod
@@ -63,7 +65,9 @@ class RestoreMetadata:
         )
 
     def encode(self) -> dict[str, Any]:
-        """Return the JSON fields that this origin adds to a catalogue entry."""
+        """Return this restore metadata as JSON fields, to be stored with the archive's description
+        of a binlog file.
+        """
         fields: dict[str, Any] = {"names_before": [list(each) for each in self.names]}
         if self.declared_lost_gtids:
             fields["gtids_given_up"] = self.declared_lost_gtids
@@ -84,7 +88,9 @@ class RestoreMetadata:
 
     @classmethod
     def decode(cls, fields: Mapping[str, Any]) -> Self:
-        """Decode an entry's fields. Raises one of `archived_file.ENTRY_PARSE_ERRORS` if damaged."""
+        """Build the restore metadata from the JSON description of an archived binlog file. Raises
+        one of `archived_file.ENTRY_PARSE_ERRORS` if the JSON is damaged.
+        """
         names = tuple(
             (str(n), int(count), int(e)) for n, count, e in fields.get("names_before", ())
         )
@@ -124,8 +130,9 @@ def _strip_session_fields(session: ReceiverSession) -> ReceiverSession:
 def pack_name_runs(
     names: Iterable[tuple[str, int]], before: Iterable[FileNameRange] = ()
 ) -> tuple[FileNameRange, ...]:
-    """Compress ordered (name, epoch) pairs into runs of consecutive numbers, appended to the runs
-    in `before`.
+    """Compress ordered (binlog file name, epoch) pairs into (first name, count, epoch) ranges, and
+    return them appended to the ranges in `before`. A range has consecutively numbered files of one
+    epoch, that is, from one source server.
     """
     runs = list(before)
     following = offset_binlog_name(*runs[-1][:2]) if runs else ""
@@ -140,8 +147,8 @@ def pack_name_runs(
 
 
 def expand_file_name_ranges(runs: Iterable[FileNameRange]) -> list[tuple[str, int]]:
-    """Expand series of consecutively numbered binlog file names into (name, epoch) pairs. An epoch
-    numbers the files of one source server.
+    """Expand (first name, count, epoch) ranges into one (name, epoch) pair for each binlog file.
+    The epoch identifies the series of files from one source server.
     """
     return [
         (offset_binlog_name(first, at), epoch)
@@ -151,8 +158,9 @@ def expand_file_name_ranges(runs: Iterable[FileNameRange]) -> list[tuple[str, in
 
 
 def offset_binlog_name(name: str, by: int) -> str:
-    """Add `by`, which may be negative, to the number in a binlog file name. Return "" if no such
-    name exists.
+    """Add `by`, which may be negative, to the number in a binlog file name: `binlog.000007` plus 2
+    is `binlog.000009`. Return "" if the name has no number to change, or if the result would be
+    below 1.
     """
     found = _NUMBERED_NAME_PATTERN.fullmatch(name)
     if not by or found is None:

@@ -1,5 +1,5 @@
-"""Builds the status problem for an archive that stays over its limit, with advice for each cause.
-Does no I/O.
+"""Builds the `kingbus status` warning for a binlog archive that stays above its age or size limit,
+with advice for each cause. Does no I/O.
 """
 
 from typing import Final

@@ -1,10 +1,11 @@
-"""Archives the open binlog file in small pieces, so that the archive is never more than seconds
-behind.
+"""Uploads the binlog file that the source is still writing to the archive in small byte ranges
+(pieces), so that the archive is only seconds behind.
 
-This module decides when a piece is due, where it starts, and when pieces are joined or deleted.
-When a file is closed, its last piece is written at once and the next file is started, however long
-the upload of the whole closed file takes. Pieces from an earlier leader are compared with the log
-and continued. This module must not depend on how closed files are archived.
+This module decides when a piece is uploaded, where it starts, and when pieces are merged or
+deleted. When a file is closed, its last piece is uploaded at once and the next file is started,
+however long the upload of the whole closed file takes. Pieces from a previous Raft leader are
+compared with the local file and continued. This module must not depend on how closed files are
+archived.
 """
 
 import math
@@ -105,8 +106,8 @@ def _bytes_received(row: FileRow) -> int:
 
 
 def _first_stored_offset(row: FileRow) -> int:
-    """Return the offset of the file's first byte that the log still stores: 0 unless the file's
-    beginning was cut off.
+    """Return the offset of the first byte of a binlog file that this node still stores. The offset
+    is 0 unless the file's beginning has been purged.
     """
     cut = _bytes_received(row) - count_stored_bytes(row)
     return cut + FIRST_EVENT_POSITION if row.cut_position else 0
@@ -150,8 +151,8 @@ class PieceWriter:
         leader, and so knows what the previous leader uploaded.
         """
         self._compared: set[int] = set()
-        """The sequence numbers of the binlog files whose already uploaded parts are known to match
-        this node's copy.
+        """The sequence numbers of the binlog files for which this node has verified that the part
+        already in the archive matches its local copy.
         """
         self._next_at = -math.inf
         self._next_tidying_at = -math.inf
@@ -168,8 +169,8 @@ class PieceWriter:
             self._not_needed.clear()
             return
         if not self._is_current:
-            # Read the catalogue again, because an earlier leader may have uploaded more of the open
-            # file.
+            # This node has just become the Raft leader. Reload the list of archived files, because
+            # the previous leader may have uploaded more of the current binlog file.
             await self._refresh()
             self._is_current = True
         if self._every is not None:
@@ -181,8 +182,8 @@ class PieceWriter:
         for row in [row for row in self._log.state.files if not self._has(row)]:
             known = self._catalogue.get_partially_archived_file(row.ordinal)
             if _first_stored_offset(row) > (known.size if known is not None else 0):
-                # Skip this file, because bytes that were not archived yet have been purged from its
-                # beginning.
+                # Skip this binlog file: its beginning was purged locally before it was archived, so
+                # the upload cannot continue where the archived part ends.
                 continue
             if row.closed and known is None and not follows:
                 # Stop, because this binlog file is already closed and will be uploaded as a single
@@ -214,8 +215,9 @@ class PieceWriter:
             return False
         began = trio.current_time()
         held = _FileSnapshot.from_relay_state(self._log.state, row, known)
-        # Upload from the end of the last completely archived transaction. Parts of an unfinished
-        # transaction that are already in the archive are compared with the local file.
+        # Continue the upload at the end of the last completely archived transaction. If the archive
+        # already has parts of the next transaction, those parts are compared with the local binlog
+        # file.
         written = await self._upload_pieces_from(there, held, pieces)
         if written is None:
             return False
@@ -325,8 +327,8 @@ class PieceWriter:
         return True
 
     async def _read_local_file_range(self, row: FileRow, start: int, end: int) -> bytes:
-        """Read a byte range of a file from the log. Offsets count from the file's original
-        beginning, even if that has since been cut off.
+        """Read bytes `start` to `end` of a locally stored binlog file. Offsets count from the
+        file's original beginning, even if that beginning has since been purged.
         """
         if start == end:
             return b""
@@ -346,8 +348,9 @@ class PieceWriter:
         return found.data
 
     async def _delete_superseded_pieces(self) -> None:
-        """Delete the uploaded parts (pieces) of binlog files that a larger object has replaced. A
-        piece is deleted only on the second pass that finds it, so that readers can finish.
+        """Delete the partial uploads of binlog files from the archive once a larger object contains
+        the same bytes. An object is deleted only when two consecutive cleanups find it obsolete, so
+        that current readers can finish.
         """
         if trio.current_time() < self._next_tidying_at:
             return

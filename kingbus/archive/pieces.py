@@ -1,13 +1,11 @@
-"""Defines pieces: small objects that store the beginning of a binlog file until the whole file is
-archived.
+"""Defines the names and the format of pieces: small archive objects that each store a byte range of
+a binlog file until the whole file is archived.
 
-This module defines their names, their format, and the part of the file that they cover. It must not
-depend on the kind of store, or on when a piece is written.
+Two Raft leaders may briefly upload pieces at the same time. Both read the same replicated data, so
+pieces may overlap but never differ, and a reader picks a set that covers the file. A piece normally
+ends where a transaction ends; otherwise its `merge_level` is `MID_TRANSACTION_MERGE_LEVEL`.
 
-Two leaders may briefly write pieces at the same time. Both read from the same log, so pieces may
-overlap but never differ, and a reader picks a set that covers the file. A piece normally ends where
-a transaction ends. If the transaction continues in the next piece, the piece's `level` is
-`MID_TRANSACTION_MERGE_LEVEL`.
+This module must not depend on the kind of store, or on when a piece is uploaded.
 """
 
 import json
@@ -37,8 +35,9 @@ HEADER_LINE_BYTES_MAX: Final = 64 << 20
 PIECE_OBJECT_BYTES_MAX: Final = HEADER_LINE_BYTES_MAX + 2 * CHUNK_BYTES
 MID_TRANSACTION_MERGE_LEVEL: Final = -1
 PIECES_PER_JOIN: Final = 16
-"""The number of consecutive small pieces that are joined into one. Each level of joining uploads
-every byte again: with a piece every 30 s, that happens three times in a day and a half.
+"""How many consecutive small uploads of a growing binlog file are merged into one larger archive
+object. Merged objects are merged again in the same way, and each round uploads every byte again:
+with an upload every 30 s, three times in a day and a half.
 """
 
 _PIECE_KEY_PATTERN: Final = re.compile(
@@ -48,10 +47,11 @@ _PIECE_KEY_PATTERN: Final = re.compile(
 
 @dataclass(frozen=True, slots=True, order=True)
 class BinlogPiece:
-    """The byte range `start` to `end` of a binlog file, as the relay stores the file.
+    """One archive object that holds bytes `start` to `end` of a binlog file, uploaded before the
+    whole file could be archived.
 
-    An empty piece only marks that the file is closed. `merge_level` is the number of rounds of
-    joining that produced the piece.
+    An empty piece only marks that the file is closed. Small pieces are repeatedly merged into
+    larger pieces, and `merge_level` counts the rounds of merging that produced this piece.
     """
 
     start: int
@@ -99,11 +99,11 @@ class BinlogPieceSet:
         """
 
     def _choose_covering_pieces(self, end: int) -> Sequence[tuple[BinlogPiece, slice]]:
-        """Choose few pieces that cover the file up to the offset `end`. The pieces must have no gap
-        before that offset.
+        """Choose a small set of the uploaded byte ranges (pieces) that together cover the binlog
+        file from its start to offset `end`. Every byte before `end` must be in some piece.
 
         A piece that ends inside a transaction is used only if no other piece covers its range,
-        because its writer may have been interrupted.
+        because the node that uploaded the piece may have been interrupted.
         """
         found: list[tuple[BinlogPiece, slice]] = []
         left = sorted(self.all, reverse=True)
@@ -181,8 +181,8 @@ def _last_piece_sort_key(piece: BinlogPiece) -> tuple[int, bool, int]:
 
 
 def find_pieces(keys: Iterable[str]) -> list[BinlogPieceSet]:
-    """Group object keys into the pieces of each file, in the order of the files. Keys that are not
-    pieces are ignored.
+    """Parse the object keys of partial binlog uploads (pieces), and return one set of pieces for
+    each binlog file, oldest file first. Other keys are ignored.
     """
     found: dict[tuple[int, str], list[BinlogPiece]] = defaultdict(list)
     for key in keys:
@@ -205,8 +205,8 @@ def key_after_file_pieces(ordinal: int) -> str:
 
 
 def encode_piece_object(fields: Mapping[str, Any], data: bytes, compression: str) -> bytes:
-    """Encode a piece as an object: one line of JSON that describes the file up to the piece's end,
-    followed by the piece's bytes.
+    """Build the archive object for one byte range (piece) of a binlog file: a JSON line with the
+    file's metadata and a checksum, followed by the compressed bytes.
     """
     content = {"size": len(data), "crc32": crc32(data), "compression": compression}
     line = json.dumps({**fields, "content": content}).encode()
@@ -214,8 +214,8 @@ def encode_piece_object(fields: Mapping[str, Any], data: bytes, compression: str
 
 
 def read_piece_header(store: Store, key: str) -> dict[str, Any]:
-    """Read a piece's JSON header line, which describes the file. Blocks, and raises StoreError or
-    DamagedObjectError.
+    """Read the JSON line with the binlog file's metadata from the start of a partial upload (piece)
+    in the archive. Blocks, and raises StoreError or DamagedObjectError.
     """
 
     def read() -> bytes:
@@ -235,7 +235,9 @@ def read_piece_header(store: Store, key: str) -> dict[str, Any]:
 
 
 def decode_piece_object(found: bytes, key: str) -> bytes:
-    """Extract and verify the binlog bytes in a piece's object. Raises DamagedObjectError."""
+    """Decompress the binlog bytes in a partial upload (piece) from the archive, and verify their
+    CRC32. Raises DamagedObjectError.
+    """
     line, _, packed = found.partition(b"\n")
     try:
         content = json.loads(line)["content"]

@@ -1,7 +1,9 @@
-"""Finds the archived files that any member is reading now, so that the leader does not delete them.
+"""Finds the archived binlog files that any cluster member is reading, so that the leader does not
+delete them.
 
-A file counts as being read if a dump is positioned in it, or if its bytes were requested recently,
-as by a search or a verification. This module must not depend on how the result is used.
+A file counts as being read if a replica is streaming from it, or if its bytes were requested
+recently, for example by a search or a verification. This module must not depend on how the result
+is used.
 """
 
 import json
@@ -21,17 +23,21 @@ from kingbus.transport.errors import PeerUnreachableError
 ARCHIVE_READS_RPC_METHOD: Final = "archive-reads"
 RPC_TIMEOUT_SECONDS_MAX: Final = 5.0
 RECENT_READ_SECONDS: Final = 30.0
-"""How long a file counts as being read after the last request for its bytes."""
+"""How long an archived binlog file stays protected from deletion after the last request for its
+bytes.
+"""
 MEMBER_SILENCE_SECONDS: Final = 3600.0
-"""After this long without an answer, or if it is not running, a cluster member is assumed to read
-no archived file and no longer delays deletions.
+"""Before deleting archived binlog files, the leader asks every member which files it is reading. A
+member that has not answered for this long, or that is not running, is assumed to read none.
 """
 
 _log = get_logger("archive")
 
 
 class ReadTrackingStore:
-    """A store that records which files are read from it."""
+    """Wraps the archive's object store and remembers which binlog files were read recently, so that
+    those files are not deleted while in use.
+    """
 
     def __init__(self, store: Store, clock: Callable[[], float] = time.monotonic) -> None:
         self._store = store
@@ -48,8 +54,6 @@ class ReadTrackingStore:
         if key.startswith(FILES_KEY_PREFIX):
             self._read_at[key] = self._clock()
         return self._store.get(key, start, size_max)
-
-    # The remaining methods pass calls on to the wrapped store unchanged.
 
     @property
     def display_location(self) -> str:
@@ -75,10 +79,11 @@ class ReadTrackingStore:
 
 
 class ArchiveReaderTracker:
-    """Collects the archived files that are being read, on this node and on the other members.
+    """Finds out which archived binlog files are being read on any cluster member, so that those
+    files are not deleted.
 
-    `dumped` returns the names of the files that this node's dumps are reading. `others` returns the
-    ids of the other members.
+    `dumped` returns the names of the files that this node is streaming to replicas. `others`
+    returns the ids of the other members.
     """
 
     def __init__(
@@ -96,18 +101,20 @@ class ArchiveReaderTracker:
         self._answered_at: dict[int, float] = {}
 
     def files_read_on_this_node(self) -> set[str]:
-        """Return the keys of the files recently read on this node, and the names of the files that
-        its dumps are reading.
+        """Return the archived binlog files in use on this node: the object keys of recently read
+        files, and the names of files that are being streamed to replicas.
         """
         return {*self._store.read(), *self._dumped()}
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
-        """Answer the leader's request for the files that this node is reading."""
+        """Answer the Raft leader's request for the archived binlog files that this node is reading,
+        which the leader must not delete.
+        """
         return json.dumps({"read": sorted(self.files_read_on_this_node())}).encode()
 
     async def fetch_files_read_in_cluster(self) -> set[str] | None:
-        """Return the files that are being read on any member; None if some member has not reported
-        its files.
+        """Ask all cluster members which archived binlog files they are reading, and return the
+        union. Return None if a member that may still be reading has not answered.
         """
         found: list[set[str] | None] = [self.files_read_on_this_node()]
 

@@ -1,8 +1,9 @@
-"""Decides which files of an archive are restored into the log of a new cluster.
+"""Decides which archived binlog files are restored into a new cluster.
 
-This module defines what counts as a gap and how many files fit. It also works out what the log must
-know about the files that are not restored: their names, which must not be reused, and their
-sources. It must not depend on where the log is written.
+This module checks that no file or transaction is missing between the files, and computes how many
+files fit on disk. It also collects the names and source servers of the files that are not restored,
+because the new cluster must not reuse those names. It must not depend on where the restored files
+are written.
 """
 
 import time
@@ -30,13 +31,13 @@ from kingbus.state.by_position import all_transactions_have_gtids, settings_for_
 from kingbus.texts import format_count_with_noun, quote_shell_word
 
 LOG_SIZE_OVERHEAD_FACTOR: Final = 1.2
-"""The maximum ratio of a file's size in the log to its original size. The log adds a packet header
-and an offset to each event, which is 15 % for the smallest events.
+"""The maximum factor by which a binlog file grows when it is stored in the Raft log. Each event
+gets a packet header and an offset, which adds 15 % for the smallest events.
 """
 
 FileNamesWithEpochs = list[tuple[str, int]]
-"""Binlog file names as replicas see them, in order, each with its epoch. An epoch numbers the files
-of one source server.
+"""A list of (binlog file name as replicas see it, epoch) pairs, oldest first. The epoch identifies
+the series of files from one source server.
 """
 
 
@@ -46,8 +47,9 @@ class RestoreError(ArchiveError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestorePlan:
-    """The plan of a restore. `files_to_restore` are written to the log, oldest first.
-    `files_left_in_archive` are the older files, which will be served only from the archive.
+    """The plan for rebuilding a cluster from its binlog archive. `files_to_restore` are copied to
+    the node's disk, oldest first. The older `files_left_in_archive` will be served to replicas
+    directly from the archive.
     """
 
     files_to_restore: Sequence[ArchivedFile]
@@ -57,20 +59,21 @@ class RestorePlan:
     relay must not reuse these names.
     """
     sources: Mapping[int, ReceiverSession]
-    """The properties of each source server, by epoch. An epoch numbers the binlog files of one
-    source server.
+    """The properties of each source server, such as its UUID and version. The key is the epoch: the
+    number that the relay gave to the series of binlog files from that server.
     """
     snapshot_raft_index: int
     """The Raft index of the snapshot with which the restored log begins. It is higher than every
     index recorded in the archive, so that the restored binlog files sort after the archived files.
     """
     relay_identity_seed: int
-    """The number from which the relay's server id and UUID are derived; see
-    `Origin.relay_identity_seed`.
+    """The random number from which the restored relay derives its `server_id` and `server_uuid`, so
+    that both are the same as in the lost cluster.
     """
     backups: Mapping[str, Backup]
-    """The registered backups by name. They include the placeholder `UNKNOWN_BACKUPS_NAME` if the
-    archive's list is missing or may be incomplete.
+    """The database backups that were registered with the lost cluster, by name. If the archive's
+    record of these backups is missing or may be incomplete, the placeholder `UNKNOWN_BACKUPS_NAME`
+    is added, which stands for a backup that needs all archived files.
     """
     filtered_replicas: Sequence[FilteredReplica] | None = None
     """The replicas that receive only some tables; None if the archive does not record them."""
@@ -81,7 +84,9 @@ class RestorePlan:
 
     @property
     def declared_lost_gtids(self) -> GtidSet:
-        """The GTIDs in the restored range that an operator had declared lost."""
+        """The GTIDs, up to the end of the last restored binlog file, of transactions that the relay
+        never received and that an operator accepted as lost.
+        """
         last = self.files_to_restore[-1]
         return GtidSet.parse(last.origin.declared_lost_gtids).intersect(last.after)
 
@@ -93,11 +98,12 @@ class RestorePlan:
 def plan_restore(
     catalogue: Catalogue, *, room: int, mode: str = GTID_MODE, first: str = "", last: str = ""
 ) -> RestorePlan:
-    """Choose the archived files to restore into a log that has `room` bytes of space.
+    """Choose the archived binlog files to restore onto a node that has `room` bytes of space for
+    them.
 
-    `first` and `last` name the files to begin and end with, instead of the oldest and the newest.
-    `mode` says how to replicate from the source if the archive does not record that. Blocks, and
-    raises RestoreError or StoreError.
+    `first` and `last` name the files to begin and end with; the defaults are the oldest and the
+    newest file. `mode` says whether to replicate by GTID or by position if the archive does not
+    record that. Blocks, and raises RestoreError or StoreError.
     """
     shown, files = catalogue.store.display_location, catalogue.files()
     chosen = _files_in_range(files, shown, first=first, last=last)
@@ -145,8 +151,8 @@ def _infer_filtered_replicas(
 
 
 def _read_own_backup_list(catalogue: Catalogue) -> BackupList | None:
-    """Return the archive's backup list if it is readable and was written by the cluster that
-    archived the files; otherwise None.
+    """Read the list of registered database backups from the archive. Return None if the list is
+    missing or unreadable, or if a different cluster archived the newest binlog file.
     """
     listed, entries = read_newest_backup_list(catalogue.store), catalogue.entries()
     if not isinstance(listed, BackupList):
@@ -219,8 +225,8 @@ def _refuse_damaged_entries(
 
 
 def _check_no_gaps(files: Sequence[ArchivedFile], shown: str) -> None:
-    """Raise RestoreError if any file does not continue the previous file. The error names the
-    newest gap.
+    """Raise RestoreError if files or transactions are missing between two neighbouring archived
+    binlog files. If that happens in several places, the error names the newest.
     """
     for at in range(len(files) - 1, 0, -1):
         before, after = files[at - 1], files[at]
@@ -239,7 +245,9 @@ def _check_no_gaps(files: Sequence[ArchivedFile], shown: str) -> None:
 
 
 def _gap_hint(before: Sequence[ArchivedFile], after: Sequence[ArchivedFile]) -> str:
-    """Return a hint with the options that restore the files on either side of a gap."""
+    """Return a hint for an archive with a missing or damaged binlog file: which `--first-file`
+    restores only the later files, and which `--last-file` restores only the earlier files.
+    """
     ways = []
     if after:
         ways.append(
@@ -255,8 +263,8 @@ def _gap_hint(before: Sequence[ArchivedFile], after: Sequence[ArchivedFile]) -> 
 
 
 def build_damaged_file_hint(plan: RestorePlan, file: ArchivedFile) -> str:
-    """Return a hint on how to restore the files before or after a file that turned out to be
-    damaged.
+    """Return a hint with the `--first-file` and `--last-file` options that let a restore avoid this
+    damaged binlog file.
     """
     at = file.row.ordinal
     every = [*plan.files_left_in_archive, *plan.files_to_restore]
@@ -316,7 +324,9 @@ def _find_sources_by_epoch(files: Sequence[ArchivedFile], mode: str) -> dict[int
 def _list_earlier_file_names(
     files: Sequence[ArchivedFile], first: ArchivedFile
 ) -> FileNamesWithEpochs:
-    """Return the names of all files before `first`, including files that are not in the archive."""
+    """Return the names of all binlog files that the relay had before `first`, including files that
+    are not in the archive. The restored relay must not reuse these names.
+    """
     count = first.row.ordinal - 1
     for file in reversed(files):
         names = expand_file_name_ranges(file.origin.names)

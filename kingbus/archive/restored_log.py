@@ -1,8 +1,8 @@
-"""Writes the Raft log and the database of a new cluster from archived files.
+"""Writes the Raft log and the state database of a new cluster from archived binlog files.
 
-The log begins with a snapshot of the relay state before the first file, as after a purge. The files
-follow as batches, with one receiver session for each epoch. The entries are committed and applied
-by the same code as in a running node, which checks every batch.
+The Raft log begins with a snapshot of the relay's state before the first file. The files' events
+follow as Raft entries, with a recorded source connection before each source server's files. The
+same code as in a running node applies and checks the entries.
 
 The code is synchronous, and only for a stopped node. Threads read only a few chunks ahead, so
 memory is bounded. This module must not depend on the rest of the data directory, or on what the
@@ -49,13 +49,17 @@ from kingbus.storage.state_store import StateStore
 RESTORED_RAFT_TERM: Final = 1
 """The Raft term of all restored entries. The node starts the next term when it elects itself."""
 READ_AHEAD_CHUNKS: Final = 4
-"""The number of chunks that are read ahead while one chunk is being written."""
+"""How many chunks of archived binlog files a restore downloads in advance while it writes the
+current chunk to disk.
+"""
 RETRY_DELAYS: Final = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0, *([60.0] * 9))
-"""The pauses in seconds before a chunk is requested again. They add up to ten minutes, because
-giving up means starting a long restore again.
+"""The pauses in seconds between attempts to download a chunk of an archived binlog file during a
+restore. They add up to ten minutes, because giving up means repeating the whole restore.
 """
 REPORTED_RETRY_SECONDS_MIN: Final = 15.0
-"""A retry is reported to the user if its pause is at least this many seconds."""
+"""During a restore, a failed download from the archive is reported to the user only if the pause
+before the next attempt is at least this many seconds.
+"""
 
 _FileChunk = tuple[ArchivedFile, bytes]
 _RetryWaitCallback = Callable[[float, StoreError], object]
@@ -64,7 +68,7 @@ _T = TypeVar("_T")
 
 
 class RestoredLog:
-    """Writes the files of a restore plan into an empty log and an empty database."""
+    """Restores archived binlog files into a new node's empty Raft log and empty state database."""
 
     def __init__(
         self,
@@ -75,8 +79,8 @@ class RestoredLog:
         database: StateStore,
         log: LogStore,
     ) -> None:
-        """Write the log's initial snapshot. `cluster` is the new cluster, with this node as its
-        only member. Blocks.
+        """Prepare the restore of archived binlog files by writing the Raft snapshot with which the
+        new log begins. `cluster` is the new cluster, with this node as its only member. Blocks.
         """
         self._plan = plan
         (self._member,) = cluster
@@ -86,8 +90,8 @@ class RestoredLog:
         self.relays = RelayStateMachine.load(database=database, log=log, runner=_forbid_thread_use)
         self._next_sequence = 0
         self.newest = plan.files_to_restore[-1]
-        """The last restored file. If the file was still open, it may have grown since the restore
-        was planned.
+        """The last binlog file restored from the archive. If the source was still writing that
+        file, it may be larger than when the restore was planned.
         """
 
     def _write_initial_snapshot(self, cluster: Cluster, directory: DataDirectory) -> None:
@@ -138,12 +142,13 @@ class RestoredLog:
         renewed: Callable[[ArchivedFile], ArchivedFile] = lambda file: file,
         report: Callable[[str], object] = lambda _: None,
     ) -> Iterator[int]:
-        """Write all planned files, and yield the size of each chunk once it is written. Blocks.
+        """Download the planned binlog files from the archive and write them to the Raft log,
+        yielding the size of each written chunk. Blocks.
 
-        `pause` waits before a chunk is requested again, and returns early if the restore has ended.
-        `renewed` returns a file's current description just before the file is read. `report` is
-        called, from other threads, while the store is unavailable. Raises RestoreError, StoreError
-        and storage errors.
+        `pause` waits before a failed download is retried, and returns early if the restore has
+        ended. `renewed` returns a file's current metadata just before the file is read. `report`
+        receives progress messages, from other threads, while the archive is unavailable. Raises
+        RestoreError, StoreError and storage errors.
         """
         has_ended = Event()
 
@@ -223,8 +228,9 @@ class RestoredLog:
             self._append_raft_entries(data)
 
     def _record_trailing_skipped_range(self, file: ArchivedFile) -> None:
-        """Record a range of skipped events at the end of the binlog file, because a replica may be
-        positioned at the end of that range.
+        """If the source never sent the last events of this binlog file, because the relay already
+        had those transactions, record the skipped byte range in the Raft log. A replica's position
+        may be at the end of that range.
         """
         state = self.relays.state
         if state.visible.position < file.row.end_position:
@@ -288,8 +294,8 @@ def _read_ahead(
     files: Iterable[ArchivedFile],
     pause: _RetryWaitCallback,
 ) -> Iterator[_FileChunk]:
-    """Yield all chunks of the files in order, reading ahead in threads. `pause` waits before a
-    retry, and returns whether to give up.
+    """Yield all chunks of the archived binlog files in order, while threads download the next
+    chunks. `pause` waits before a failed download is retried, and returns whether to give up.
     """
     reading: deque[tuple[ArchivedFile, Future[bytes]]] = deque()
 
@@ -329,8 +335,9 @@ def _read_chunk(store: Store, file: ArchivedFile, number: int) -> bytes:
 
 
 def _is_object_missing(store: Store, file: ArchivedFile) -> bool:
-    """Return whether the store is reachable but lacks a closed file's object. Always False for an
-    open file, which has several objects.
+    """Return whether the archive is reachable but lacks the object of this binlog file. Always
+    False for a file that the source had not closed yet, because such a file is stored as several
+    objects.
     """
     try:
         return file.row.closed and store.size(file.key) is None

@@ -32,8 +32,8 @@ from kingbus.log import get_logger
 from kingbus.security.secrets import Secret
 
 READ_ATTEMPTS_MAX: Final = 3
-"""The maximum number of requests for one byte range. Each further request resumes an interrupted
-response.
+"""The maximum number of S3 GET requests for one byte range of an object. After an interrupted
+response, the next request asks for the remaining bytes.
 """
 PUT_ATTEMPTS_MAX: Final = 4
 """The maximum number of attempts to write a small object while another client is writing it."""
@@ -54,8 +54,8 @@ _log = get_logger("archive")
 
 
 class S3Store:
-    """A `store.Store` in an S3 bucket. See `Connection` for the meaning of an empty endpoint or
-    access key.
+    """Stores the binlog archive in an S3 bucket. An empty `endpoint` means Amazon S3. Without an
+    access key, boto3 looks for credentials in its usual places.
     """
 
     def __init__(
@@ -120,8 +120,8 @@ class S3Store:
         return bytes(data)
 
     def _read_remaining_range(self, key: str, start: int, size_max: int, data: bytearray) -> None:
-        """Append the missing bytes of the range to `data`. Raises an error if the response is
-        incomplete.
+        """Download the part of an S3 object's byte range that `data` does not have yet, and append
+        it to `data`. Raises an error if the response is incomplete.
         """
         at, size_left = start + len(data), size_max - len(data)
         try:
@@ -170,7 +170,8 @@ class S3Store:
         pages = self._client.get_paginator("list_objects_v2")
         for page in pages.paginate(Bucket=self._bucket, Prefix=self._prefix + prefix, **start):
             found += [each["Key"] for each in page.get("Contents", ())]
-        # Filter again, because not every store supports StartAfter.
+        # Filter the keys by `after` here too, because some S3-compatible stores ignore the
+        # StartAfter parameter.
         return sorted(key for each in found if (key := each.removeprefix(self._prefix)) > after)
 
     def delete(self, key: str) -> None:
@@ -187,8 +188,8 @@ class S3Store:
             return S3Upload(self, key, known)
 
     def _find_unfinished_upload(self, key: str) -> "_UnfinishedUpload | None":
-        """Find the newest unfinished upload of this key, left by an earlier process or another
-        member.
+        """Find the newest unfinished S3 multipart upload of this key, so that it can be resumed. An
+        earlier process or another cluster member may have started the upload.
         """
         found = [
             each for each in self._list_multipart_uploads(key) if each["Key"] == self._prefix + key
@@ -224,8 +225,8 @@ class S3Store:
         return found
 
     def _list_uploaded_parts(self, key: str, upload: str) -> "dict[int, _UploadedPart] | None":
-        """List an upload's parts by number; return None if the upload no longer exists or may not
-        be listed.
+        """Return the uploaded parts of an S3 multipart upload, by part number. Return None if the
+        upload no longer exists, or if the store does not allow listing its parts.
         """
         parts: dict[int, _UploadedPart] = {}
         try:
@@ -246,8 +247,8 @@ class S3Store:
         return parts
 
     def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
-        """Abort the uploads that began more than `older_than_seconds` ago, and return their
-        number.
+        """Abort the unfinished S3 multipart uploads under `prefix` that began more than
+        `older_than_seconds` ago, and return how many there were.
         """
         dropped = 0
         with self._as_store_errors("abort uploads in", prefix):
@@ -272,7 +273,7 @@ class S3Store:
                 raise
 
     def send_part(self, key: str, known: "_UnfinishedUpload", number: int, data: bytes) -> str:
-        """Upload one part for `S3Upload`, and return the part's ETag."""
+        """Send one part of an S3 multipart upload, and return the part's ETag."""
         with self._as_store_errors("upload", key):
             try:
                 reply = self._upload_client.upload_part(
@@ -284,7 +285,8 @@ class S3Store:
                 )
             except ClientError as error:
                 if _s3_error_code(error) in _NOT_FOUND_ERROR_CODES or number in known.parts:
-                    # The upload was removed, or the store does not accept the same part twice.
+                    # Start the multipart upload over: either the store has removed the upload, or
+                    # the store refuses to overwrite a part that was already sent.
                     self._abort_and_raise_restart(key, known, error)
                 raise
             return str(reply["ETag"])
@@ -364,8 +366,8 @@ class S3Store:
 
 
 class S3Upload:
-    """A `store.Upload` that uses an S3 multipart upload, and skips parts that the store already
-    has.
+    """Uploads one large archive object as an S3 multipart upload. When an interrupted upload is
+    resumed, parts that S3 already has are not sent again.
     """
 
     def __init__(self, store: S3Store, key: str, known: "_UnfinishedUpload") -> None:
@@ -395,8 +397,8 @@ class S3Upload:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _UploadedPart:
-    """An uploaded part with its ETag. If this process did not compute the part's MD5, `md5` is
-    taken from the ETag.
+    """One finished part of an S3 multipart upload, with its ETag (`tag`) and MD5. For a part that
+    another process uploaded, `md5` is taken from the ETag.
     """
 
     md5: str

@@ -21,13 +21,15 @@ from kingbus.security.secrets import Secret
 
 CONNECT_SECONDS_MAX: Final = 5.0
 READ_SECONDS_MAX: Final = 60.0
-"""The timeout for the pause between two received packets. A whole part of 8 MiB may take longer."""
+"""The S3 socket read timeout: the longest allowed pause between two received network packets. It
+does not limit the duration of a whole download.
+"""
 SEND_SECONDS_MAX: Final = 60.0
-"""The timeout for a stall while data is being sent."""
+"""How long an upload to S3 may make no progress before the request fails."""
 SDK_REQUEST_ATTEMPTS: Final = 2
 REREAD_SECONDS: Final = 30.0
-"""How soon the SDK's credentials and config files are read again if they were unusable and have not
-changed.
+"""If boto3's credentials or config file was unusable, read the files again after this many seconds
+even if they have not changed.
 """
 
 _AWS_CONFIG_FILE_DEFAULTS: Final = {
@@ -66,8 +68,8 @@ class Connection:
         self._reread_at = math.inf
 
     def client(self) -> Any:
-        """Return the client for requests that upload no data. Raises BotoCoreError or
-        ValueError.
+        """Return the boto3 S3 client for requests that upload no data, which has a short connect
+        timeout. Raises BotoCoreError or ValueError.
         """
         return self._client(CONNECT_SECONDS_MAX)
 
@@ -87,9 +89,11 @@ class Connection:
             return self._clients[connect_seconds]
 
     def _update_session(self) -> None:
-        """Start a session if there is none, or if the SDK's files have changed."""
-        # Check the files before the SDK reads them, so that a change in between is noticed at the
-        # next request.
+        """Create a boto3 session if there is none yet, or if the AWS credentials or config file has
+        changed.
+        """
+        # Check the AWS credentials and config files for changes before boto3 reads them. If a file
+        # changes in between, the next request then notices the change.
         files = [] if self._access_key else _sdk_file_versions()
         is_current = files == self._files_read and time.monotonic() < self._reread_at
         if self._session is not None and is_current:
@@ -99,7 +103,8 @@ class Connection:
         except (BotoCoreError, OSError, ValueError) as error:
             if self._session is None:
                 raise
-            # A file may be half written, and the credentials in use may still be valid.
+            # Keep the previous boto3 session: the AWS credentials file may be only half written,
+            # and the old credentials may still be valid.
             _log.warning(
                 "the changed files of the AWS SDK cannot be used: keeping the former credentials",
                 error=str(error),
@@ -112,7 +117,8 @@ class Connection:
 
     def _new_session(self) -> Any:
         core = botocore.session.get_session()
-        # The loader caches the description of S3, which is large and slow to parse.
+        # Share botocore's data loader between sessions, because it caches the S3 API definition,
+        # which is large and slow to parse.
         self._loader = self._loader or core.get_component("data_loader")
         core.register_component("data_loader", self._loader)
         session = boto3.session.Session(botocore_session=core, region_name=self._region)
@@ -135,7 +141,8 @@ class Connection:
                 connect_timeout=connect_seconds,
                 read_timeout=READ_SECONDS_MAX,
                 retries={"total_max_attempts": SDK_REQUEST_ATTEMPTS, "mode": "standard"},
-                # Stores other than Amazon's rarely support the newer checksums.
+                # Use the AWS SDK's newer checksum headers only where required, because
+                # S3-compatible stores other than Amazon's rarely support them.
                 request_checksum_calculation="when_required",
                 response_checksum_validation="when_required",
             ),
@@ -143,8 +150,8 @@ class Connection:
 
 
 def _sdk_file_versions() -> list[tuple[int, ...]]:
-    """Return a value that changes whenever one of the SDK's files is written, replaced or
-    removed.
+    """Return the inode, size and change time of the AWS credentials and config files, so that the
+    caller can detect when a file is written, replaced or removed.
     """
     versions: list[tuple[int, ...]] = []
     for variable, default in _AWS_CONFIG_FILE_DEFAULTS.items():

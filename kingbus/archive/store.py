@@ -9,16 +9,17 @@ from typing import Protocol
 
 
 class Upload(Protocol):
-    """The upload of a large object, part by part in order. Parts of an interrupted upload are
-    reused.
+    """The upload of one large object to the binlog archive, sent in consecutive parts. If an
+    earlier upload of the object was interrupted, its parts are reused.
     """
 
     def put(self, data: bytes) -> bool:
-        """Add the next part, and return whether it had to be sent. All parts but the last must have
-        the same size.
+        """Upload the next part of the object. Return False if an interrupted earlier upload already
+        stored this part, and True if the part was sent. All parts but the last must have the same
+        size.
 
-        If an interrupted upload had different data for this part, StoreError may be raised, and the
-        upload then starts again.
+        If the interrupted upload had different data for this part, StoreError may be raised, and
+        the upload then starts again.
         """
         ...
 
@@ -56,13 +57,13 @@ class Store(Protocol):
         ...
 
     def names(self, prefix: str, after: str = "") -> list[str]:
-        """Return the sorted keys that have this prefix. With `after`, return only the later keys,
-        which is cheaper.
+        """Return the sorted keys of the archive objects that start with `prefix`. With `after`,
+        return only keys that sort after that key, which makes the listing cheaper.
         """
         ...
 
     def delete(self, key: str) -> None:
-        """Remove an object, which may be missing already."""
+        """Delete an object from the archive. A missing object is not an error."""
         ...
 
     def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:

@@ -1,7 +1,7 @@
-"""Verifies that no file is missing from an archive and that no file has changed.
+"""Verifies that no binlog file is missing from the archive and that no archived file is corrupt.
 
-This module defines the faults and their descriptions. Every call blocks, and reads at most one
-chunk. It must not depend on who starts a verification, or on how long that may take.
+Every call blocks, and reads at most one chunk of a file. This module must not depend on who starts
+a verification, or on how long that may take.
 """
 
 import hashlib
@@ -22,15 +22,17 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.state.gaps import missing_before
 
 PAUSES_SECONDS: Final = (1.0, 3.0)
-"""The pauses between attempts to read a chunk: a busy store refuses some requests."""
+"""The pauses in seconds between attempts to read a chunk of an archived binlog file. Reads are
+retried because a busy object store refuses some requests.
+"""
 SHOWN_GTID_CHARACTERS_MAX: Final = 500
 """The maximum number of characters of a GTID set that a message shows."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiveFault:
-    """A problem found in the archive. `file` is the binlog file's name, or an object's key if the
-    file's entry is unreadable.
+    """A problem that verification found in the binlog archive. `file` is the name of the affected
+    binlog file, or an object key if the file's metadata is unreadable.
     """
 
     file: str
@@ -58,7 +60,9 @@ def find_catalogue_faults(catalogue: Catalogue) -> Iterator[ArchiveFault]:
 def find_missing_files_and_gaps(
     files: Sequence[ArchivedFile], objects: Collection[str]
 ) -> Iterator[ArchiveFault]:
-    """Yield a fault for each file whose object is missing, and for each gap between two files."""
+    """Yield a fault for each archived binlog file whose data object is missing, and for each pair
+    of neighbouring files between which files or transactions are missing.
+    """
     for file in files:
         if file.open_file_pieces is None and file.key not in objects:
             yield ArchiveFault(file=file.row.served_name, problem=f"{file.key} is missing")
@@ -120,7 +124,9 @@ class FileCheck:
         return self.next_chunk >= len(self.file.stored_chunk_sizes)
 
     def read(self, catalogue: Catalogue) -> int:
-        """Verify the next chunk and return its size. Raises DamagedObjectError or StoreError."""
+        """Download the next chunk of the archived binlog file, verify its checksum, and return its
+        size. Raises DamagedObjectError or StoreError.
+        """
         data = self._read_chunk_with_retries(catalogue.store)
         if self._sum is not None:
             self._sum.update(data)
@@ -137,8 +143,9 @@ class FileCheck:
             except ArchiveKeyError:
                 raise
             except StoreError as error:
-                # `size` raises StoreError if the whole store is unavailable. Otherwise only this
-                # object is affected.
+                # Ask for the object's size to tell an outage from damage: if the whole store is
+                # unavailable, `size` raises StoreError. If the call succeeds, only this object is
+                # unreadable.
                 if store.size(key) is None:
                     raise DamagedObjectError(f"{key} is missing") from error
                 if pause is None:
@@ -157,7 +164,8 @@ class FileCheck:
         size, expected = catalogue.store.size(self.file.key), sum(self.file.stored_chunk_sizes)
         if size != expected:
             raise DamagedObjectError(f"{self.file.key} has {size} bytes, not {expected}")
-        # Read the catalogue entry from the store again, because the cached copy may be old.
+        # Read the archived file's metadata from the store again, because the stored copy may have
+        # been damaged since it was cached.
         entry = catalogue.read_entry(self.file.catalogue_entry_key)
         if (entry.sha256, entry.crcs) != (self.file.sha256, self.file.crcs):
             raise DamagedObjectError(
@@ -173,10 +181,11 @@ class FileCheck:
 
 
 def was_deleted_or_replaced(catalogue: Catalogue, file: ArchivedFile) -> bool:
-    """Return whether the file has been deleted or archived in another form since `file` was loaded.
+    """Return whether a binlog file has been deleted from the archive, or moved into different
+    objects, since its description `file` was loaded.
 
-    Call this after reading the catalogue again. Additional pieces of an open file do not count as a
-    change.
+    Reload `catalogue` before calling this. Newly uploaded bytes of a file that is still growing do
+    not count as a change.
     """
     now = index_files_by_name(catalogue.files()).get(file.row.served_name)
     if now is None or now.open_file_pieces is None or file.open_file_pieces is None:

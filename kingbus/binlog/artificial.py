@@ -45,10 +45,11 @@ def build_event(
 
 
 def fake_rotate(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
-    """Build the artificial ROTATE event that announces a file and position.
+    """Build the artificial ROTATE event that tells a replica from which binlog file and position
+    the following events come.
 
-    Before a connection's first FORMAT_DESCRIPTION, the event has a CRC32 if the client asked for
-    one. Later it has a CRC32 if the file's events do.
+    Before a connection's first FORMAT_DESCRIPTION, `crc` must be true if the replica asked for
+    checksums. Afterwards, `crc` must be true if the file's events have checksums.
     """
     return build_event(
         EventType.ROTATE,

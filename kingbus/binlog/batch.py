@@ -56,8 +56,9 @@ class BatchBuilder:
     started: int = 0
     """The number of transactions whose first event is in this batch of binlog events."""
     closed: int = 0
-    """The number of transactions that both start and end in this batch of events. It equals
-    `started`, or is one less if the last transaction continues.
+    """The number of transactions that both start and end in this batch of binlog events. This is
+    one less than `started` if the last transaction continues in the next batch, and otherwise equal
+    to `started`.
     """
     closes_transaction: bool = False
     last_transaction: LastTransaction | None = None
@@ -96,9 +97,10 @@ class BatchBuilder:
                 self.runs.append(run)
 
     def close_open_transaction(self) -> None:
-        """Record that the open transaction ends in the packets that are being added.
+        """Record that the transaction that was still unfinished ends within the packets now being
+        added to this batch of binlog events.
 
-        Call this before adding the transactions that start in those packets.
+        Call this before `add_transactions` for the same packets.
         """
         if self.started > self.closed:
             self.closed += 1
@@ -136,9 +138,10 @@ class BatchBuilder:
         return [*self.runs[:-1], cut]
 
     def build_batch_metadata(self, *, visible_only: bool) -> EventBatch:
-        """Build the metadata for this batch of events, or with `visible_only` for its part up to
-        the last complete transaction. The caller fills in the file name, the session and the end
-        position.
+        """Build the metadata (positions, GTIDs, packet offsets) that is stored with this batch of
+        binlog events in the Raft log. With `visible_only`, describe only the events up to the end
+        of the last complete transaction. The caller fills in the file name, the id of the source
+        connection and the end position.
         """
         packets = self.visible.packets if visible_only else self.packets
         starts = self.closed if visible_only else self.started

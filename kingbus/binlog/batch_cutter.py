@@ -96,7 +96,9 @@ class EventBatchAssembler:
         self._emit_batch(meta, byte_count=visible.bytes, events=visible.events)
 
     def emit_all_packets(self) -> None:
-        """Make a batch of all scanned packets, even if it ends inside a transaction."""
+        """Emit all packets parsed so far as one batch of binlog events (one Raft log entry), even
+        if the last transaction is unfinished.
+        """
         state = self._state
         builder = self.builder
         if state.expects_previous_gtids:

@@ -26,7 +26,9 @@ IndexArray: TypeAlias = NDArray[np.int64]
 
 
 class EventClass(IntEnum):
-    """The role of an event in a transaction, with the names of MySQL's parser."""
+    """The role of a binlog event in delimiting transactions, such as BEGIN or END. The names follow
+    MySQL's `Transaction_boundary_parser`.
+    """
 
     FILE = 0
     """An event that belongs to the file itself, such as ROTATE, and is never inside a
@@ -42,7 +44,7 @@ class EventClass(IntEnum):
     IGNORE = 8
     """An event that is allowed anywhere and does not affect transaction boundaries."""
     GTID_BEGIN = 9
-    """A GTID event that also replaces BEGIN."""
+    """A MariaDB GTID event that also starts the transaction, so that no BEGIN event follows."""
 
 
 _CLASS_OF_TYPE: Final = {
@@ -71,9 +73,13 @@ _CLASS_OF_TYPE: Final = {
 }
 
 CLASS_OF_TYPE: Final[EventCodeArray] = np.full(256, EventClass.IGNORE, dtype=np.uint8)
-"""The class of each event type. For a QUERY it depends on the statement, and for MariaDB's GTID on
-its flags. Unknown types of later servers are allowed anywhere. If such a type starts transactions,
-the events after it are outside of any transaction, which is an error."""
+"""A lookup table from a binlog event's type code to its role in delimiting transactions
+(`EventClass`). Callers refine the role of a QUERY from its statement, and of a MariaDB GTID from
+its flags.
+
+Unknown types from newer servers are allowed anywhere. If such a type starts transactions, the
+following events appear to be outside any transaction, which is an error.
+"""
 CLASS_OF_TYPE[list(EventType)] = EventClass.STATEMENT
 for _type, _class in _CLASS_OF_TYPE.items():
     CLASS_OF_TYPE[_type] = _class
@@ -106,7 +112,9 @@ _FORBIDDEN_IN_TRANSACTION: Final = _make_class_lookup(
 
 
 QUERY_PREFIX_BYTES: Final = 16
-"""How many leading bytes of a statement suffice to classify it."""
+"""How many leading bytes of a QUERY event's SQL text are needed to tell whether the statement
+begins or ends a transaction.
+"""
 
 
 def classify_query(text: bytes) -> EventClass:
@@ -126,12 +134,18 @@ def classify_query(text: bytes) -> EventClass:
 
 
 class TransactionPhase(IntEnum):
-    """How far the parser is into the current transaction."""
+    """Whether the binlog parser has already seen the BEGIN of the transaction that it is
+    reading.
+    """
 
     BEFORE_STATEMENT = 0
-    """The transaction's GTID event or a PRE_STATEMENT event was read, but no BEGIN."""
+    """The parser has read the transaction's GTID event, or an event that precedes a statement (such
+    as INTVAR), but no BEGIN.
+    """
     INSIDE = 1
-    """The transaction's BEGIN was read."""
+    """The parser has read the transaction's BEGIN, and waits for its COMMIT or other final
+    event.
+    """
 
 
 @dataclass(slots=True, kw_only=True)
@@ -191,10 +205,11 @@ def split_transactions_by_length(
     position: int,
     carried: OpenTransaction | None,
 ) -> TransactionBoundaries:
-    """Split a run of events into transactions, using the lengths in its GTID events.
+    """Find the transaction boundaries in a sequence of binlog events, using the transaction length
+    in each GTID event (MySQL 8.0.2 and later).
 
-    `codes` are the classes of the events, `ends` the positions after each of them, and `position`
-    is where the first event starts. `lengths` has an element for each GTID event. Raises
+    `codes` has each event's `EventClass`, `ends` has each event's end position, and `position` is
+    where the first event starts. `lengths` has one element per GTID event. Raises
     InconsistentTransactionError if the lengths do not match the events.
     """
     starts = np.flatnonzero(_IS_GTID_CLASS[codes])
@@ -224,9 +239,10 @@ def split_transactions_by_length(
 def split_transactions_by_rules(
     codes: EventCodeArray, *, carried: OpenTransaction | None
 ) -> TransactionBoundaries:
-    """Split a run of events into transactions by MySQL's rules, if GTID events have no lengths.
+    """Find the transaction boundaries in a sequence of binlog events from markers such as BEGIN,
+    COMMIT and XID. This is for servers whose GTID events carry no transaction length.
 
-    Raises InconsistentTransactionError if the events contradict the rules.
+    Raises InconsistentTransactionError if the events do not form valid transactions.
     """
     size = len(codes)
     starts = np.flatnonzero(_IS_GTID_CLASS[codes])
@@ -266,7 +282,10 @@ def _validated_split(
     carried: OpenTransaction | None,
     open_after: OpenTransaction | None,
 ) -> TransactionBoundaries:
-    """Check that each event is inside or outside of a transaction, as its class requires."""
+    """Check the computed transaction boundaries, and return them. Raises
+    InconsistentTransactionError if transactions overlap or a binlog event is misplaced, such as a
+    row event between transactions or a ROTATE inside a transaction.
+    """
     size = len(codes)
     depth = np.zeros(size + 1, dtype=np.int8)
     # numpy's `+=` counts a repeated index only once. That is safe here, because no two transactions
@@ -305,10 +324,11 @@ class TransactionBoundaryParser:
         self.phase: TransactionPhase | None = None if carried is None else carried.phase
 
     def feed(self, code: int) -> tuple[bool, bool]:
-        """Process the next event's class, and return whether it starts and whether it ends a
-        transaction.
+        """Take the `EventClass` of the next binlog event, and return (the event starts a
+        transaction, the event ends a transaction).
 
-        Raises InconsistentTransactionError if MySQL's parser would report an error.
+        Raises InconsistentTransactionError if the event is not allowed here, such as a GTID event
+        inside a transaction.
         """
         before = self.phase
         match code:

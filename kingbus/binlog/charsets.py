@@ -1,6 +1,6 @@
-"""Decodes text by the number of its collation.
+"""Decodes text from binlog events in the character set that belongs to a MySQL collation id.
 
-The numbers are those of MySQL 9.7 and MariaDB 10.11 (`information_schema.collations`).
+The ids are those of MySQL 9.7 and MariaDB 10.11 (`information_schema.collations`).
 """
 
 from typing import Final
@@ -55,9 +55,13 @@ _MARIADB_COLLATION_CODECS: Final = {
     160: "utf-16-be",
     224: "utf-32-be",
 }
-"""The codecs of MariaDB's own collations from number 512 on, by the offset of each group of 32."""
+"""The Python codecs for MariaDB's collation ids 512 to 1023. These ids come in groups of 32 with
+one character set, and the key is the group's first id minus 512.
+"""
 _UCA_1400_CODECS: Final = ("utf-8", "utf-8", "utf-16-be", "utf-16-be", "utf-32-be")
-"""The codecs of MariaDB's collations from number 2048 on, 256 numbers for each character set."""
+"""The Python codecs for MariaDB's UCA 14.0 collations, whose ids start at 2048. Each element covers
+256 consecutive ids.
+"""
 _UNDEFINED_IN_CP1252: Final = {0xDC00 + byte: byte for byte in (0x81, 0x8D, 0x8F, 0x90, 0x9D)}
 
 
@@ -75,8 +79,8 @@ def codec_for_collation(collation: int) -> str:
 
 
 def decode(data: bytes, collation: int) -> str | None:
-    """Decode text in a collation's character set. Return None if it is invalid, binary or
-    unknown.
+    """Decode bytes in the character set of a MySQL collation id. Return None if the bytes are
+    invalid in that character set, or if the collation is binary or unknown.
     """
     codec = codec_for_collation(collation)
     if not codec:

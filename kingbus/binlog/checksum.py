@@ -1,6 +1,6 @@
-"""The checksum at the end of an event.
+"""Computes and verifies the checksum in the last four bytes of a binlog event.
 
-It is zlib's CRC32 of the event without its last four bytes, in little-endian order.
+The checksum is zlib's CRC32 of the event's other bytes, stored in little-endian order.
 """
 
 from enum import IntEnum
@@ -47,8 +47,8 @@ _BYTES_BEFORE_EVENT: Final = 5
 always 0 here.
 """
 _SINGLE_CRC_CHECKS_MAX: Final = 64
-"""Up to this many events are checked one by one, at 0.2 us each. Checking a whole run at once costs
-at least 20 us.
+"""Up to this many binlog events have their CRC32 verified one by one, at 0.2 us each. More events
+are verified together with numpy, which has a fixed cost of 20 us.
 """
 _ALL_32_BITS: Final = 0xFFFF_FFFF
 _CRC_REGISTER_AFTER_EVENT: Final = CRC32_RESIDUE ^ _ALL_32_BITS
@@ -62,8 +62,9 @@ _FIVE_BYTE_CRC_TABLE: Final[NDArray[np.uint32]] = np.array(
     ],
     dtype=np.uint32,
 ) ^ np.uint32(_ALL_32_BITS)
-"""A lookup table: for each byte of a 32-bit word and each value of that byte, the CRC register
-after five bytes, starting from a register of 0.
+"""A lookup table for computing the CRC32 state of many five-byte packet prefixes at once. Element
+[i][v] is the CRC32 register, starting from 0, after five bytes that are all zero except that byte i
+has the value v.
 """
 
 
@@ -82,11 +83,12 @@ def _crc_register_after_header(words: NDArray[np.uint32], register: int) -> NDAr
 def all_have_valid_crc(
     data: memoryview, words: NDArray[np.unsignedinteger], packets: NDArray[np.int64], stop: int
 ) -> bool:
-    """Return whether all events in a run of packets have a correct CRC32.
+    """Return whether all binlog events in a sequence of MySQL packets have a correct CRC32.
 
-    Each event is one packet, and the packets are contiguous up to `stop`. `words` are the
-    little-endian u32 at each byte of `data`, and are changed temporarily during the call. Every
-    event must have at least four bytes before its checksum.
+    `packets` has the packets' offsets in `data`. Each packet holds one event, and the packets are
+    contiguous up to offset `stop`. `words` is a view of `data` as a little-endian u32 at every byte
+    offset, and is modified temporarily during the call. Every event must have at least four bytes
+    before its checksum.
     """
     if len(packets) <= _SINGLE_CRC_CHECKS_MAX:
         ends = [*packets[1:].tolist(), stop]

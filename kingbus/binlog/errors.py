@@ -12,7 +12,7 @@ from kingbus.errors import KingbusError
 
 
 class MalformedEventError(KingbusError):
-    """The event is malformed."""
+    """A binlog event cannot be decoded, because it is truncated or has an invalid field."""
 
 
 class SourceError(KingbusError):
@@ -22,7 +22,9 @@ class SourceError(KingbusError):
 
 
 class StreamEndedError(SourceError):
-    """The source ended the stream with an EOF packet, as if the connection was lost."""
+    """The source ended the replication stream with an EOF packet. The relay reconnects, as after a
+    lost connection.
+    """
 
 
 class SourceErrorPacket(SourceError):  # noqa: N818 - it is the source's packet, not our error
@@ -36,7 +38,9 @@ class SourceErrorPacket(SourceError):  # noqa: N818 - it is the source's packet,
 
 
 class FatalSourceErrorPacket(SourceErrorPacket):
-    """An ERR packet that a retry cannot avoid, as for a purged file or a missing privilege."""
+    """The source sent an ERR packet for a problem that reconnecting cannot fix, such as a purged
+    binlog file or a missing privilege.
+    """
 
     fatal = True
 
@@ -59,11 +63,11 @@ class UnknownFileError(SourceErrorPacket):
 
 
 class BrokenFileError(FatalSourceErrorPacket):
-    """The source cannot read its own binlog file from this position on.
-
-    After a crash MariaDB leaves a half-written event, and continues in the next file. Or the
-    source's file differs from the file that the relay received, and no event starts at this
+    """The source reports that it cannot read an event from its own binlog file at the requested
     position.
+
+    There are two causes: MariaDB crashed and left a half-written event, or the source's file
+    differs from the relay's copy, so that no event starts at this position.
     """
 
     hint = "The source's binary log is damaged. Pull from a server that has a complete one."
@@ -104,8 +108,9 @@ class FirstEventsReceivedError(SourceError):
 
 
 class DifferentFileError(SourceError):
-    """The source has a different binlog file under the name of a stored file, so the relay starts a
-    new epoch (a new series of files).
+    """The source's binlog file has the same name as a file that the relay has stored, but is a
+    different file, for example after RESET MASTER. The relay then stores the source's files as a
+    new series (epoch).
     """
 
 
@@ -114,7 +119,9 @@ class ChecksumMismatchError(SourceError):
 
 
 class GapError(SourceError):
-    """The relay lacks transactions that come before the source's next file."""
+    """The source has purged transactions that the relay has not received yet, so continuing would
+    leave a hole in the relayed binlog.
+    """
 
     fatal = True
     hint = (
@@ -128,18 +135,22 @@ class GapError(SourceError):
 
 
 class AnonymousTransactionError(SourceError):
-    """A transaction without a GTID, although the relay uses GTIDs."""
+    """The source sent a transaction without a GTID, although the relay replicates by GTID."""
 
     fatal = True
     hint = "Set gtid_mode=ON at the source, so that every transaction has a GTID."
 
 
 class MalformedStreamError(SourceError):
-    """The stream is malformed: framing, sequence numbers, positions or an event."""
+    """The replication stream from the source is malformed: it has an invalid packet, packet
+    sequence number, binlog position or event.
+    """
 
 
 class EventTooLargeError(SourceError):
-    """An event of 16 MiB or more, of a type that has to be read completely."""
+    """The source sent a binlog event of 16 MiB or more whose type the relay must decode as a whole.
+    Events that large are supported only if the relay can pass them on without decoding.
+    """
 
     fatal = True
 
@@ -154,15 +165,18 @@ class InconsistentTransactionError(SourceError):
 
 
 class SequenceOutOfOrderError(InconsistentTransactionError):
-    """Sequence numbers decrease within a MariaDB domain, and a cluster node of an earlier version
-    would serve such a log wrongly.
+    """The MariaDB source sent a GTID with a lower sequence number than an earlier GTID of the same
+    domain. The relay stops, because a cluster member runs an older kingbus version that would serve
+    such a binlog wrongly.
     """
 
     hint = "Upgrade the members that still run an earlier version; then the relay goes on."
 
 
 class TruncatedTransactionError(InconsistentTransactionError):
-    """A file ends inside a transaction, which its server was writing when it crashed."""
+    """A binlog file of the source ends in the middle of a transaction, because the source crashed
+    while writing that transaction.
+    """
 
 
 _DUPLICATE_SERVER_ID_CODE = 4052  # MariaDB sends this error code for a duplicate server id.
@@ -208,7 +222,9 @@ TEMPORARY_ERROR_CODES: Final = frozenset(
         4031,  # The server disconnected the client for inactivity.
     )
 )
-"""Temporary errors of MySQL and MariaDB servers."""
+"""The MySQL and MariaDB error codes for problems that may go away by themselves, so that a later
+retry can succeed.
+"""
 
 _GTID_MODE_TOO_EARLY_HINT: Final = (
     "The relay lacks transactions from before gtid_mode was ON. Set it to ON_PERMISSIVE at the "
@@ -222,7 +238,7 @@ FATAL_SERVER_ERROR_CODES: Final = frozenset(
         1129,  # The host is blocked after many errors, until FLUSH HOSTS.
         1130,  # The host is not allowed to connect.
         1227,  # The account lacks the REPLICATION SLAVE privilege.
-        1236,  # The source cannot serve the dump request.
+        1236,  # The source cannot send its binlog from the requested position or GTID set.
         1251,  # The client does not support the authentication plugin.
         1524,  # The server does not have the authentication plugin.
         1698,  # The server denied a login without a password.
@@ -254,7 +270,10 @@ def parse_err_packet(payload: bytes) -> tuple[int, str, str]:
 
 
 def exception_for_err_packet(code: int, sqlstate: str, message: str) -> SourceError:
-    """Return the exception that fits an ERR packet in the source's dump."""
+    """Return the exception for an ERR packet that the source sent in the replication stream. The
+    exception's class depends on the error code and message, and decides whether the relay
+    reconnects.
+    """
     if code == 1236:
         lowered = message.lower()
         if "same server_uuid" in lowered:

@@ -1,6 +1,7 @@
-"""Reads GTIDs, transaction lengths and classes of statements from many events at once, with numpy.
+"""Uses numpy to read fields from many binlog events at once: GTIDs, transaction lengths, and
+whether a statement begins or ends a transaction.
 
-The layouts are those in `events`. Each result is an array with an element per event.
+The module `events` defines the field offsets. Each result is an array with one element per event.
 """
 
 from typing import Final
@@ -44,11 +45,13 @@ from kingbus.binlog.receive_buffer import ReceiveBuffer
 from kingbus.binlog.tagged_gtids import TAG_LENGTH_IN_WORDS, decode_tagged_gtids
 
 TRANSACTION_LENGTH_MAX: Final = 1 << 62
-"""The longest transaction in bytes, so that sums with positions fit in 64 bits."""
+"""The largest transaction length in bytes that is accepted from a GTID event. The limit ensures
+that a binlog position plus the length fits in a signed 64-bit integer.
+"""
 
 _LENENC_SIZE_BY_FIRST_BYTE: Final = np.ones(256, dtype=np.int64)
-"""The size of a length-encoded integer, by its first byte. The invalid first bytes 0xFB and 0xFF
-get a size that never fits.
+"""A lookup table from the first byte of a MySQL length-encoded integer to the integer's total size
+in bytes. The invalid first bytes 0xFB and 0xFF map to a huge size, so that the bounds check fails.
 """
 _LENENC_SIZE_BY_FIRST_BYTE[[0xFB, 0xFC, 0xFD, 0xFE, 0xFF]] = 1 << 32, 3, 4, 9, 1 << 32
 
@@ -99,8 +102,8 @@ class EventReader:
         u64 = self._buffer.unaligned_int_view("<u8")
         high, low = u64[places + GTID_UUID_OFFSET], u64[places + GTID_UUID_OFFSET + 8]
         numbers = u64[places + GTID_NUMBER_OFFSET]
-        # Subtracting 1 makes the invalid number 0 wrap around, so one comparison checks both
-        # limits.
+        # Check that each GTID number is between 1 and `GTID_NUMBER_MAX`. The array is unsigned, so
+        # 0 minus 1 wraps to a huge value, and one comparison checks both limits.
         if (numbers - 1 > GTID_NUMBER_MAX - 1).any():
             raise MalformedEventError("a GTID event has an invalid GTID")
         changes = (high[1:] != high[:-1]) | (low[1:] != low[:-1])
@@ -122,8 +125,9 @@ class EventReader:
     def _gtids_with_tags(
         self, places: IndexArray, stops: IndexArray, types: EventCodeArray
     ) -> tuple[IndexArray, list[GtidRange]] | None:
-        """Read a mix of plain and tagged GTID events. Return None if they must be read one by
-        one.
+        """Return the transaction lengths and GTID ranges from a mix of plain and tagged GTID
+        events, decoded together with numpy. Return None if any event is unusual or invalid; the
+        caller then decodes the events one by one.
         """
         tagged = np.flatnonzero(types == EventType.GTID_TAGGED)
         plain = np.flatnonzero(types == EventType.GTID)
@@ -171,8 +175,8 @@ class EventReader:
         u32, u64 = self._buffer.unaligned_int_view("<u4"), self._buffer.unaligned_int_view("<u8")
         domains, servers = u32[places + GTID_DOMAIN_OFFSET], u32[places + GTID_SERVER_ID_OFFSET]
         numbers = u64[places + GTID_SEQUENCE_OFFSET]
-        # Subtracting 1 makes the invalid number 0 wrap around, so one comparison checks both
-        # limits.
+        # Check that each GTID sequence number is between 1 and `GTID_NUMBER_MAX`. The array is
+        # unsigned, so 0 minus 1 wraps to a huge value, and one comparison checks both limits.
         if (numbers - 1 > GTID_NUMBER_MAX - 1).any():
             raise MalformedEventError("a GTID event has an invalid GTID")
         changes = (domains[1:] != domains[:-1]) | (servers[1:] != servers[:-1])
@@ -189,7 +193,9 @@ class EventReader:
         ]
 
     def classify_gtid_events(self, places: IndexArray, types: EventCodeArray) -> EventCodeArray:
-        """Return the class of each GTID event. MariaDB's GTID event usually also replaces BEGIN."""
+        """Return `EventClass.GTID_BEGIN` for each MariaDB GTID event that also acts as its
+        transaction's BEGIN, and `EventClass.GTID` for every other GTID event.
+        """
         classes = np.full(len(places), EventClass.GTID, dtype=np.uint8)
         if not len(places):
             return classes
@@ -255,7 +261,9 @@ class EventReader:
         return lengths.astype(np.int64)
 
     def classify_query_events(self, places: IndexArray, stops: IndexArray) -> EventCodeArray:
-        """Return the class of each QUERY event by its statement. Raises MalformedEventError."""
+        """Return for each QUERY event whether its SQL text begins a transaction, ends a
+        transaction, or is an ordinary statement, as an `EventClass`. Raises MalformedEventError.
+        """
         classes = np.full(len(places), EventClass.STATEMENT, dtype=np.uint8)
         if not len(places):
             return classes
@@ -290,8 +298,8 @@ class EventReader:
 
 
 def _consecutive_range_bounds(changes: NDArray[np.bool_]) -> tuple[list[int], list[int]]:
-    """Return the first and the last index of each range of consecutive GTIDs. `changes` is true
-    after the last event of a range.
+    """Return the first and the last index of each range of consecutive GTIDs in a sequence.
+    `changes[i]` is true if GTID i + 1 starts a new range.
     """
     firsts = [0, *(np.flatnonzero(changes) + 1).tolist()]
     return firsts, [*(first - 1 for first in firsts[1:]), len(changes)]

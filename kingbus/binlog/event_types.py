@@ -8,7 +8,9 @@ from typing import Final
 
 
 class EventType(IntEnum):
-    """Event types up to MySQL 9. Unknown types are relayed, too."""
+    """The binlog event type codes of MySQL (up to version 9) and MariaDB. The relay also passes on
+    events whose type is not listed here.
+    """
 
     UNKNOWN = 0
     START_V3 = 1
@@ -83,7 +85,9 @@ ALL_ROW_EVENT_TYPES: Final = ROW_EVENT_TYPES | {
 """All event types that carry changed rows, including MariaDB's compressed ones."""
 
 HEARTBEAT_TYPES: Final = frozenset((EventType.HEARTBEAT, EventType.HEARTBEAT_V2))
-"""The heartbeat event types, which are only sent and are never in a file."""
+"""The types of heartbeat events. A source sends heartbeats to idle replicas, but never writes them
+to a binlog file.
+"""
 
 
 MARIADB_EVENT_TYPES_MIN: Final = EventType.GTID_LIST

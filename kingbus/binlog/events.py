@@ -19,7 +19,8 @@ from kingbus.binlog.header import HEADER_BYTES, BytesLike
 
 _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
-_FILE_NAME_BYTES_MAX: Final = 512  # This is FN_REFLEN, the server's own limit for a path.
+# This limit is MySQL's `FN_REFLEN`, the maximum length of a file path.
+_FILE_NAME_BYTES_MAX: Final = 512
 _VERSION_NUMBER_PATTERN: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 
 # The body of a FORMAT_DESCRIPTION event has the binlog version (u16), the server version (50
@@ -47,15 +48,17 @@ QUERY_SCHEMA_LENGTH_OFFSET: Final = HEADER_BYTES + 8
 QUERY_STATUS_LENGTH_OFFSET: Final = HEADER_BYTES + 11
 QUERY_STATUS_VARS_OFFSET: Final = HEADER_BYTES + 13
 LOAD_QUERY_EXTRA_BYTES: Final = 13
-"""The extra bytes of an EXECUTE_LOAD_QUERY event at `QUERY_STATUS_VARS_OFFSET`.
-
-They include the file's id, and where its name is in the statement.
+"""The number of extra bytes that an EXECUTE_LOAD_QUERY event has before its status variables,
+compared with a QUERY event. These bytes hold the id of the LOAD DATA file, and the position of the
+file's name in the statement.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FormatDescription:
-    """A file's first event: the server's version and start time, and the format of events."""
+    """A decoded FORMAT_DESCRIPTION event, the first event of every binlog file. It gives the
+    server's version and start time, and the checksum algorithm of the file's events.
+    """
 
     server_version: str
     created: int
@@ -64,7 +67,9 @@ class FormatDescription:
 
     @property
     def crc_bytes(self) -> int:
-        """The length of the checksum of the file's other events."""
+        """The size in bytes of the checksum at the end of each later event in this binlog file: 4
+        with CRC32, and 0 without checksums.
+        """
         return CRC_BYTES if self.checksum is ChecksumAlgorithm.CRC32 else 0
 
     @classmethod
@@ -142,7 +147,9 @@ class Gtid:
     transaction_length: int
     """The size of the whole transaction in bytes, including this event; 0 before MySQL 8.0.2."""
     original_commit_microseconds: int = 0
-    """The original commit time in microseconds since 1970; 0 if unknown."""
+    """MySQL's `original_commit_timestamp`: when the transaction was committed at the server where
+    it originated, in microseconds since 1970; 0 if unknown.
+    """
     immediate_commit_microseconds: int = 0
     """MySQL's `immediate_commit_timestamp`: the commit time, in microseconds since 1970, at the
     server that wrote this binlog. It is read only from tagged GTID events, and is 0 otherwise.
@@ -174,7 +181,8 @@ def _read_commit_time(event: BytesLike, end: int) -> int:
     at = GTID_TIMESTAMP_OFFSET
     if at + GTID_TIMESTAMP_BYTES > end:
         return 0
-    # The highest bit says that the original commit timestamp follows.
+    # If the highest bit of the GTID event's first timestamp (`immediate_commit_timestamp`) is set,
+    # a separate `original_commit_timestamp` follows.
     if event[at + GTID_TIMESTAMP_BYTES - 1] & 0x80:
         at += GTID_TIMESTAMP_BYTES
     return int.from_bytes(event[at : min(at + GTID_TIMESTAMP_BYTES, end)], "little")
@@ -184,7 +192,8 @@ def _read_transaction_length(event: BytesLike, end: int) -> int:
     at = GTID_TIMESTAMP_OFFSET + GTID_TIMESTAMP_BYTES
     if at >= end:
         return 0
-    # The highest bit says that the original commit timestamp follows the immediate timestamp.
+    # Skip the GTID event's `original_commit_timestamp`, which is present only if the highest bit of
+    # the preceding `immediate_commit_timestamp` is set.
     if event[at - 1] & 0x80:
         at += GTID_TIMESTAMP_BYTES
     if at >= end:
@@ -197,9 +206,9 @@ def _read_transaction_length(event: BytesLike, end: int) -> int:
 
 
 class _VariableLengthReader:
-    """Reads MySQL's variable-length integers.
+    """Reads the variable-length integers and strings of a tagged GTID event (MySQL 8.3 and later).
 
-    The number of trailing 1 bits in the first byte is the number of further bytes.
+    The number of trailing 1 bits in an integer's first byte is the number of further bytes.
     """
 
     __slots__ = ("at", "data", "end")
@@ -236,16 +245,18 @@ class _VariableLengthReader:
 
 
 def _decode_tagged_gtid(event: BytesLike, end: int) -> Gtid:
-    """Decode a tagged GTID event.
-
-    Fields are in the order of their ids. Those after the last known one are ignored.
+    """Decode a tagged GTID event (MySQL 8.3 and later), whose body is a sequence of numbered fields
+    in ascending order. Parsing stops at the first unknown field, so that fields added by newer
+    servers are ignored.
     """
     reader = _VariableLengthReader(event, HEADER_BYTES, end)
     version = reader.read_unsigned()
     if version != 1:
         raise MalformedEventError(f"a tagged GTID event has the unknown format {version}")
     reader.read_unsigned()  # Skip the size of the event body.
-    reader.read_unsigned()  # Skip the id of the last field that readers must understand.
+    # Skip the tagged GTID event's "last non-ignorable field id", which MySQL uses for forward
+    # compatibility.
+    reader.read_unsigned()
     uuid, tag, number, length, committed, here = b"", "", 0, 0, 0, 0
     while reader.at < end:
         field = reader.read_unsigned()
@@ -257,10 +268,12 @@ def _decode_tagged_gtid(event: BytesLike, end: int) -> Gtid:
             number = reader.read_signed()
         elif field == 3:
             tag = reader.read_string()
-        elif field in {4, 5}:  # Fields 4 and 5 hold the logical clocks, which are skipped.
+        # Skip fields 4 and 5 of the tagged GTID event: `last_committed` and `sequence_number`,
+        # which only parallel replication needs.
+        elif field in {4, 5}:
             reader.read_signed()
-        # Field 6 is the immediate commit timestamp, and field 7 the original timestamp if it
-        # differs.
+        # In a tagged GTID event, field 6 is `immediate_commit_timestamp`. Field 7 is
+        # `original_commit_timestamp`, and is present only if the two timestamps differ.
         elif field in {6, 7}:
             committed = reader.read_unsigned()
             here = committed if field == 6 else here
@@ -296,15 +309,17 @@ def decode_previous_gtids(event: BytesLike, *, crc_bytes: int) -> GtidSet:
 
 
 def table_id(event: BytesLike) -> int:
-    """Return the table id with which TABLE_MAP and row events begin."""
+    """Return the table id of a TABLE_MAP event or row event, which is stored in the first six bytes
+    of the event's body.
+    """
     return int.from_bytes(event[HEADER_BYTES : HEADER_BYTES + TABLE_ID_BYTES], "little")
 
 
 def query_text(event: BytesLike, *, crc_bytes: int, size: int | None = None) -> bytes:
-    """Return the statement of a QUERY event. Raises MalformedEventError.
+    """Return the SQL text of a QUERY event. Raises MalformedEventError.
 
-    `event` may be only the beginning of the event if `size` is its full size. The statement may
-    then be truncated.
+    To read from an event that has only partly arrived, pass its beginning as `event` and its full
+    size as `size`. The returned text may then be truncated.
     """
     end = len(event) - crc_bytes if size is None else min(len(event), size - crc_bytes)
     if end < QUERY_STATUS_VARS_OFFSET:
@@ -336,16 +351,20 @@ _STATUS_VAR_SIZES = {
     0: 4, 1: 8, 3: 4, 4: 6, 7: 2, 8: 2, 9: 8, 10: 4, 13: 3, 16: 1, 17: 8, 18: 2, 19: 1, 20: 1,
     128: 3, 129: 8,
 }  # fmt: skip
-"""The length of each status variable of a QUERY event, by its number."""
+"""The size in bytes of each fixed-size status variable in a QUERY event, keyed by the variable's
+type code.
+"""
 _STATUS_VAR_STRING_LAYOUTS = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
-"""The status variables that contain strings, by number: how many strings, each with a length byte,
-and how many other bytes.
+"""The layout of the QUERY event status variables that contain strings. Each type code maps to
+(number of length-prefixed strings, number of bytes after those strings).
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueryHead:
-    """The parts of a QUERY event before its statement."""
+    """The context that a QUERY event stores before its SQL text: the default schema, the DDL
+    transaction id, and the client's collation.
+    """
 
     schema: bytes
     """The current schema of the statement; empty if there was none."""
@@ -356,7 +375,9 @@ class QueryHead:
 
     @classmethod
     def decode(cls, event: BytesLike, *, crc_bytes: int) -> "QueryHead":
-        """Decode a QUERY event up to its statement. Raises MalformedEventError."""
+        """Decode the default schema and the status variables of a QUERY event, without its SQL
+        text. Raises MalformedEventError.
+        """
         statement = len(query_text(event, crc_bytes=crc_bytes))
         end = len(event) - crc_bytes - statement - 1
         begin = end - event[QUERY_SCHEMA_LENGTH_OFFSET]
@@ -373,10 +394,11 @@ class QueryHead:
 
 
 def status_variable_offsets(variables: bytes) -> dict[int, int]:
-    """Return the offset of each status variable's value, keyed by the variable's number.
+    """Parse the status variables of a QUERY event, and return the offset of each variable's value,
+    keyed by the variable's type code.
 
-    Parsing stops at the first unknown or truncated variable, since the event does not contain their
-    lengths.
+    Parsing stops at the first unknown or truncated variable, because the event does not store the
+    variables' lengths.
     """
     places: dict[int, int] = {}
     at = 0
@@ -431,8 +453,9 @@ class Heartbeat:
             name = bytes(event[HEADER_BYTES:end])
             position, is_whole = _U32.unpack_from(event, 13)[0], False
             if not position and b"\0" in name[:8]:
-                # From 4 GiB on, MariaDB puts the position before the name, which cannot contain a
-                # NUL.
+                # For binlog positions of 4 GiB or more, MariaDB stores the heartbeat's position in
+                # eight bytes before the file name. A NUL byte reveals this form, because a file
+                # name cannot contain NUL.
                 position, is_whole = int.from_bytes(name[:8], "little"), True
                 name = name[8:]
             return cls(

@@ -1,6 +1,8 @@
-"""Follows a source's stream from file to file, and over the events that the source skips.
+"""Tracks the current binlog file and position in the replication stream from the source, including
+jumps over transactions that the source does not send.
 
-Checks that each file is the expected one, and that no transaction is missing before it.
+Checks that each binlog file is the expected file, and that the relay lacks no transaction from
+before that file.
 """
 
 import numpy as np
@@ -30,7 +32,9 @@ from kingbus.pb.command_pb2 import FileStart
 
 
 class SourceFileTracker:
-    """Handles ROTATE, the first events of a file, and heartbeats."""
+    """Tracks which binlog file and position the source is sending, by handling ROTATE,
+    FORMAT_DESCRIPTION, PREVIOUS_GTIDS, GTID_LIST and heartbeat events.
+    """
 
     def __init__(self, state: StreamState, batches: EventBatchAssembler) -> None:
         self._state = state
@@ -128,8 +132,8 @@ class SourceFileTracker:
             )
         if self._rotated_to != FIRST_EVENT_POSITION:
             state.held.check_skip_target(self._rotated_to)
-            # Discard the event, because it is only a copy that the source sends before the
-            # requested position.
+            # Discard this FORMAT_DESCRIPTION event. Replication resumes in the middle of the binlog
+            # file, and the source has only repeated the event from the file's start.
             self._batches.discard_packet(stop)
             return
         if header.log_pos != FIRST_EVENT_POSITION + header.size:
@@ -187,8 +191,9 @@ class SourceFileTracker:
         state.expects_previous_gtids = False
 
     def gtid_list(self, event: memoryview) -> None:
-        """Handle a GTID_LIST event, MariaDB's equivalent of PREVIOUS_GTIDS, stored in the same
-        form.
+        """Handle the GTID_LIST event at the start of a MariaDB binlog file, and record its GTIDs as
+        the file's PREVIOUS_GTIDS set. Raises GapError if the source's earlier files have
+        transactions that the relay lacks.
         """
         state = self._state
         state.check_crc(event, EventType.GTID_LIST)
@@ -209,7 +214,10 @@ class SourceFileTracker:
         state.expects_previous_gtids = False
 
     def heartbeat(self, heartbeat: Heartbeat) -> None:
-        """Handle a heartbeat, whose position may lie after events that the source has skipped."""
+        """Handle a heartbeat event from the source by advancing to its binlog position. That
+        position is ahead of the last received event if the source has skipped transactions that the
+        relay already has.
+        """
         state = self._state
         if heartbeat.file_name != state.file or state.expects_description:
             raise MalformedStreamError(

@@ -1,10 +1,10 @@
-"""GTID sets: their text, both binary formats, and set operations, with the tags of MySQL 8.3.
+"""Parses, formats, encodes and compares GTID sets, including the tagged GTIDs of MySQL 8.3.
 
-The text is as in the MySQL manual, "GTID Format and Storage", on one line. The binary formats are
-those of PREVIOUS_GTIDS and COM_BINLOG_DUMP_GTID: the old one, and format 1 if the set has tags.
+The text form follows the MySQL manual ("GTID Format and Storage"), on one line. The binary form is
+that of PREVIOUS_GTIDS and COM_BINLOG_DUMP_GTID, with MySQL's newer encoding if the set has tags.
 
-A set can also have MariaDB GTIDs (`mariadb_gtid`). Their text is `domain-server-sequence`, which
-means all numbers up to that one, or `0-1-7..9:12..15` if numbers are missing.
+A set can also hold MariaDB GTIDs. These are written as `domain-server-sequence`, meaning all
+sequence numbers from 1 up to that number, or like `0-1-7..9:12..15` if numbers are missing.
 """
 
 # ruff: noqa: SLF001 - a set looks into other sets of its own kind
@@ -60,17 +60,19 @@ class MalformedGtidSetError(KingbusError):
 
 
 _BULK: Final = 64
-"""Operations with at least this many intervals use numpy, whose calls have a fixed cost."""
+"""Operations on GTID sets use numpy from this many intervals on. For fewer intervals a Python loop
+is faster, because each numpy call has a fixed cost.
+"""
 
 _Uint64Array = npt.NDArray[np.uint64]
 
 
 class _Intervals:
-    """Sorted half-open intervals that neither overlap nor touch, as two parallel arrays.
+    """The transaction numbers of one server uuid in a GTID set, as sorted half-open intervals that
+    neither overlap nor touch.
 
-    With arrays of machine words, a hundred thousand intervals are copied, encoded and compared
-    without an object for each. Two arrays instead of one with pairs, because bisect then needs no
-    key function.
+    Starts and ends are kept in two arrays of 64-bit integers, so that large sets need no Python
+    object per interval, and `bisect` needs no key function.
     """
 
     __slots__ = ("_text", "_texts", "ends", "starts")
@@ -78,7 +80,9 @@ class _Intervals:
     def __init__(self, starts: "array[int]", ends: "array[int]") -> None:
         self.starts = starts
         self.ends = ends
-        self._text = ""  # This caches the formatted text of the leading intervals.
+        # This caches the text form (like `1-5:7:`) of the leading GTID intervals, so that a large
+        # set is not formatted again after each transaction.
+        self._text = ""
         # This is the number of leading GTID intervals whose formatted text is cached in `_text`.
         # Later intervals may still change.
         self._texts = 0
@@ -95,7 +99,9 @@ class _Intervals:
 
     @classmethod
     def decode(cls, view: memoryview, at: int, count: int) -> "_Intervals | None":
-        """Decode `count` intervals, at least one. Return None if they are not in order."""
+        """Decode `count` GTID intervals (at least one) from MySQL's binary format, at offset `at`.
+        Return None if the intervals are unsorted, overlapping or out of range.
+        """
         pairs = np.frombuffer(view, "<u8", count * 2, at).reshape(count, 2)
         starts, ends = pairs[:, 0], pairs[:, 1]
         in_order = (starts < ends).all() and (ends[:-1] < starts[1:]).all()
@@ -117,8 +123,8 @@ class _Intervals:
         return _Intervals(self.starts[:], self.ends[:])
 
     def _as_numpy_views(self) -> tuple[_Uint64Array, _Uint64Array]:
-        """Return numpy views of both arrays. Release them before adding, since they prevent
-        resizing.
+        """Return numpy views of the interval starts and ends, without copying. Drop the views
+        before adding an interval, because an `array` cannot be resized while a view of it exists.
         """
         return np.frombuffer(self.starts, np.uint64), np.frombuffer(self.ends, np.uint64)
 
@@ -126,7 +132,8 @@ class _Intervals:
         return sum(self.ends) - sum(self.starts)
 
     def add(self, start: int, end: int) -> None:
-        """Add [start, end). That takes O(1) at the end, else O(log n) and a move of later
+        """Add the transaction numbers from `start` up to, but not including, `end`. Appending after
+        the highest number takes O(1); inserting elsewhere needs a binary search and moves the later
         intervals.
         """
         starts, ends = self.starts, self.ends
@@ -192,11 +199,12 @@ class _Intervals:
     def subtract(self, other: "_Intervals") -> "_Intervals":
         if not other.starts:
             return self.copy()
-        # Check first for an empty result, which is cheap and is the usual case when sets are
-        # compared.
+        # Return early if `other` contains all of these GTID intervals, so that the difference is
+        # empty. This check is cheap, and is usually true when GTID sets are compared.
         if other.contains(self):
             return _Intervals(array("Q"), array("Q"))
-        # The difference is the intersection with the gaps between the other set's intervals.
+        # Subtract `other` by intersecting this set with the complement of `other`, that is, with
+        # the numbers before, between and after its intervals.
         starts, ends = other._as_numpy_views()
         holes = np.append(_ZERO, ends), np.append(starts, _GTID_NUMBER_LIMIT)
         return self._intersect_arrays(*holes)
@@ -432,16 +440,15 @@ class GtidSet:
 
     @property
     def interval_count(self) -> int:
-        """The number of intervals, on which the set's size and the cost of most operations
-        depend.
+        """The total number of intervals in this GTID set; `uuid:1-5:7` has two. Memory use and the
+        cost of most set operations grow with this number.
         """
         return sum(map(len, self._groups.values()))
 
     @classmethod
     def decode(cls, data: bytes | bytearray | memoryview) -> "GtidSet":
-        """Decode a set in either binary format. `data` must be exactly one set.
-
-        Raises MalformedGtidSetError.
+        """Decode a GTID set from MySQL's binary format, with or without tags. Raises
+        MalformedGtidSetError if `data` is invalid or has bytes after the set.
         """
         view = memoryview(data)
         if len(view) < 8:
@@ -466,7 +473,8 @@ class GtidSet:
         if at != len(view):
             raise MalformedGtidSetError(f"{len(view) - at} bytes after an encoded GTID set")
         result = cls()
-        # Servers do not repeat a uuid. If a client does, all its intervals are merged at once.
+        # Merge the intervals of any uuid that appears more than once in the encoded GTID set. MySQL
+        # servers never repeat a uuid, but other clients might.
         result._groups = {
             key: parts[0] if len(parts) == 1 else _Intervals.union_of_all(parts)
             for key, parts in found.items()
@@ -490,8 +498,8 @@ class GtidSet:
         return b"".join(parts)
 
     def add(self, uuid: bytes, tag: str, first: int, last: int) -> None:
-        """Add the numbers `first` to `last`, inclusive. This is O(1) if they come after all
-        others.
+        """Add the GTIDs `uuid:tag:first-last` to the set; both ends are inclusive. This takes
+        constant time if `first` is above all existing numbers of that uuid and tag.
         """
         assert len(uuid) == 16
         assert 0 < first <= last <= GTID_NUMBER_MAX
@@ -510,7 +518,8 @@ class GtidSet:
         if intervals is None or intervals.ends[-1] != first:
             return False
         assert first <= last <= GTID_NUMBER_MAX
-        # The text cache stays valid, because it never includes the last interval.
+        # Extend the last GTID interval in place. The cached text form of the intervals need not be
+        # cleared, because the cache never includes the last interval.
         intervals.ends[-1] = last + 1
         return True
 
@@ -625,8 +634,8 @@ class GtidSet:
 
 
 ReplicaGtids: TypeAlias = GtidSet | MariadbGtidPosition
-"""The transactions that a replica has. A MariaDB replica sends only the last GTID of each
-domain.
+"""The transactions that a replica reports as already executed when it connects: a GTID set for
+MySQL, or the last GTID of each replication domain for MariaDB.
 """
 
 SkippedGtids: TypeAlias = ReplicaGtids | MariadbSkippedGtids
@@ -641,7 +650,9 @@ def is_valid_gtid_tag(text: str) -> bool:
 
 
 def _decode_intervals(view: memoryview, at: int) -> tuple[_Intervals | None, int]:
-    """Decode one uuid's intervals, and return them (None if empty) with the offset after them."""
+    """Decode the intervals of one server uuid from a binary GTID set, starting at offset `at`.
+    Return the intervals (None if there are none) and the offset of the next unread byte.
+    """
     if at + 8 > len(view):
         raise MalformedGtidSetError("an encoded GTID set is truncated")
     count: int = _U64.unpack_from(view, at)[0]
@@ -664,7 +675,8 @@ def _decode_intervals(view: memoryview, at: int) -> tuple[_Intervals | None, int
 
 def _decode_tag(view: memoryview, at: int) -> tuple[str, int]:
     length = view[at] >> 1
-    # The lowest bit means that the length continues in the next byte, so the tag would be too long.
+    # Reject a GTID tag that is too long or truncated. If the lowest bit of the length byte is set,
+    # the length takes several bytes, which no valid tag needs.
     if view[at] & 1 or length > TAG_LENGTH_MAX or at + 1 + length > len(view):
         raise MalformedGtidSetError("an encoded GTID set has a tag of invalid length")
     tag = bytes(view[at + 1 : at + 1 + length]).decode("ascii", "replace")

@@ -12,7 +12,9 @@ HEADER_BYTES: Final = 19
 EVENT_TYPE_OFFSET: Final = 4
 EVENT_SIZE_OFFSET: Final = 9
 FLAG_IN_USE: Final = 0x0001
-"""Set in a file's FORMAT_DESCRIPTION until the file is closed. The CRC is computed without it."""
+"""The header flag that MySQL sets in a binlog file's FORMAT_DESCRIPTION event while the file is
+still being written. The event's CRC32 is computed as if the flag were clear.
+"""
 FLAG_ARTIFICIAL: Final = 0x0020
 """The header flag of an artificial event, which the source sends although it is in no file."""
 FILE_MAGIC: Final = b"\xfebin"

@@ -30,9 +30,9 @@ from kingbus.pb.command_pb2 import SourceSkip
 __all__ = ["BATCH_BYTES", "ENTRY_BYTES_MAX", "BinlogStreamParser", "IngestedBatch", "ResumePoint"]
 
 BATCH_BYTES: Final = 1 << 20
-"""The approximate size of the events in one Raft log entry under load. It is large enough to make
-the fixed costs negligible (a Raft proposal, an fdatasync, some forty numpy calls), and small enough
-to take only about 10 ms.
+"""The target size of one batch of binlog events (one Raft log entry) under load. A batch of this
+size takes only about 10 ms to process, yet makes the fixed costs per batch negligible: a Raft
+proposal, an fdatasync and some forty numpy calls.
 """
 
 ENTRY_BYTES_MAX: Final = PACKET_LENGTH_MAX + PACKET_HEADER_BYTES
@@ -94,8 +94,9 @@ class BinlogStreamParser:
         self._failure: SourceError | None = None
 
     def get_write_buffer(self) -> memoryview:
-        """Return free memory (256 KiB or more) to read the socket into. Call `commit_written_bytes`
-        afterwards.
+        """Return at least 256 KiB of free buffer memory into which the caller reads bytes from the
+        source's socket. Afterwards, the caller must report the number of bytes read to
+        `commit_written_bytes`.
         """
         try:
             return self._buffer.get_write_buffer()
@@ -118,14 +119,16 @@ class BinlogStreamParser:
 
     @property
     def incident(self) -> str:
-        """The file and position at which the stream's last INCIDENT event ends; "" if there was
-        none.
+        """The binlog location, as `FILE:POSITION`, at which the last INCIDENT event from the source
+        ends; "" if this connection has received no INCIDENT event.
         """
         return self._state.incident
 
     @property
     def continues_stored_log(self) -> bool:
-        """Whether the stream has been verified to continue where the relay's log ends."""
+        """Whether the source, after a reconnect, has been verified to continue exactly where the
+        relay's stored binlog ends.
+        """
         state = self._state
         return bool(state.file) and not state.expects_description and state.cursor >= state.held_end
 
@@ -159,7 +162,9 @@ class BinlogStreamParser:
         return self._batches.build_skipped_range_entry()
 
     def receive(self, data: memoryview | bytearray | bytes) -> None:
-        """Copy received bytes into the buffer."""
+        """Copy bytes received from the source into the parser's buffer. The bytes are ignored if
+        the stream has already failed.
+        """
         view = memoryview(data)
         while view and self._failure is None:
             room = self.get_write_buffer()
@@ -232,10 +237,11 @@ class BinlogStreamParser:
             )
 
     def _explain_first_event_error(self, error: SourceError) -> SourceError:
-        """Report a malformed first event as a sign that the source's file differs from the relay's.
+        """If the first event after a reconnect is malformed, return an error saying that the
+        source's binlog file differs from the relay's copy; otherwise return `error` unchanged.
 
-        A source that is asked for a position at which no event begins may send any bytes as an
-        event.
+        In a different file, the requested position may lie in the middle of an event, so the source
+        sends garbage.
         """
         state = self._state
         resume = state.resume
@@ -267,12 +273,15 @@ class BinlogStreamParser:
             self._batches.emit_complete_transactions()
         except SourceError as second:
             self._failure = second
-        # Discard the remaining bytes, which are no longer needed, to make room for further reads.
+        # The stream has failed, so its unparsed bytes will never be used. Discard them, so that the
+        # caller can keep reading from the socket without filling the buffer.
         self._buffer.base = self._buffer.end
 
     @property
     def open_transaction_bytes(self) -> int:
-        """The number of bytes that have been scanned of the transaction that is still open."""
+        """How many bytes have been parsed so far of the transaction that the source is still
+        sending; 0 between transactions.
+        """
         return self._state.open_transaction_bytes
 
     @property

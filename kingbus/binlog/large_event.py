@@ -23,8 +23,8 @@ class LargeEvent:
     header: EventHeader
     start: int
     split: TransactionBoundaries | None = None
-    """The event's role in a transaction; None if the event is already stored and is only
-    compared.
+    """Whether this multi-packet binlog event starts or ends a transaction. None if the relay has
+    already stored the event, and only verifies the copy that the source sent again.
     """
     received: int = 0
     crc: int = 0

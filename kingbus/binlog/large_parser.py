@@ -1,4 +1,6 @@
-"""Parses events of 16 MiB or more, which span several packets and may span several batches."""
+"""Parses binlog events of 16 MiB or more. MySQL splits such an event over several packets, and the
+relay may store those packets in several Raft log entries.
+"""
 
 import numpy as np
 
@@ -19,14 +21,18 @@ from kingbus.binlog.stream_state import StreamState
 
 
 class LargeEventParser:
-    """Parses an event that spans several packets. `StreamState.large` holds the progress."""
+    """Parses binlog events of 16 MiB or more, which MySQL splits over several packets, one packet
+    at a time.
+    """
 
     def __init__(self, state: StreamState, batches: EventBatchAssembler) -> None:
         self._state = state
         self._batches = batches
 
     def handle_first_packet(self, at: int, stop: int, header: EventHeader) -> None:
-        """Handle the first packet of a large event."""
+        """Start parsing a binlog event of 16 MiB or more from its first MySQL packet, which lies
+        between the buffer offsets `at` and `stop`.
+        """
         state = self._state
         event = state.buffer.view[at + PACKET_EVENT_OFFSET : stop]
         if not state.file or state.expects_description:
@@ -71,7 +77,9 @@ class LargeEventParser:
         state.large = large
 
     def add(self, large: LargeEvent, at: int, stop: int) -> None:
-        """Handle a packet of a large event after the first."""
+        """Continue parsing a binlog event of 16 MiB or more with its second or a later MySQL
+        packet, which lies between the buffer offsets `at` and `stop`.
+        """
         state = self._state
         if large.split is not None and not self._batches.builder.packets:
             self._batches.begin_batch_if_empty()

@@ -29,9 +29,13 @@ GTID_FLAGS_OFFSET: Final = HEADER_BYTES + 12
 GTID_BYTES_MIN: Final = HEADER_BYTES + 13
 
 FLAG_STANDALONE: Final = 0x01
-"""The GTID flag that announces a single statement, without an event that ends the transaction."""
+"""The flag in a MariaDB GTID event that marks a transaction of a single statement, such as DDL,
+which no COMMIT or XID event follows.
+"""
 FLAG_COMPLETED_XA: Final = 0x80
-"""The GTID flag that announces XA COMMIT or XA ROLLBACK, which is also a single statement."""
+"""The flag in a MariaDB GTID event that marks an XA COMMIT or XA ROLLBACK. Such a transaction
+consists of that single statement.
+"""
 _COMMIT_ID, _DDL, _PREPARED_XA = 0x02, 0x20, 0x40
 
 _GTID_LIST_ENTRY_STRUCT: Final = Struct("<IIQ")
@@ -40,7 +44,9 @@ _GTID_LIST_COUNT_MASK: Final = 0x0FFF_FFFF
 """The bits of a GTID_LIST's first word that count its entries. The highest four bits are flags."""
 
 FLAG_UNTIL_REACHED: Final = 1 << 28
-"""This flag tells a replica that it has reached the end given in START SLAVE UNTIL."""
+"""The flag in a MariaDB GTID_LIST event that tells the replica that it has reached its START SLAVE
+UNTIL position.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,8 +76,8 @@ class MariaDBGtid:
 
     @property
     def domain_server_key(self) -> bytes:
-        """The 16 bytes that stand for this domain and server id in a `GtidSet`, in place of a MySQL
-        server uuid.
+        """This GTID's domain id and server id, packed into 16 bytes. `GtidSet` stores MariaDB GTIDs
+        under this key, where MySQL GTIDs have the server uuid.
         """
         return make_domain_server_key(self.domain, self.server)
 
@@ -98,7 +104,8 @@ def as_ordinary_gtid_event(gtid: bytes) -> bytes:
 
 
 def decode_gtid_list(event: BytesLike, *, crc_bytes: int) -> GtidSet:
-    """Decode a GTID_LIST as a set with, for each domain and server, all numbers up to the last.
+    """Convert a MariaDB GTID_LIST event to a GTID set. A listed GTID such as `0-1-5` adds the
+    sequence numbers 1 to 5 for that domain and server.
 
     Raises MalformedEventError.
     """
@@ -109,7 +116,9 @@ def decode_gtid_list(event: BytesLike, *, crc_bytes: int) -> GtidSet:
 
 
 def position_in_gtid_list(event: BytesLike, *, crc_bytes: int) -> MariadbGtidPosition:
-    """Return the last entry of each domain in a GTID_LIST. Raises MalformedEventError."""
+    """Return the MariaDB GTID position that a GTID_LIST event describes: the last listed GTID of
+    each replication domain. Raises MalformedEventError.
+    """
     return MariadbGtidPosition({}).after(_iter_gtid_list_entries(event, crc_bytes))
 
 
@@ -133,14 +142,16 @@ def _iter_gtid_list_entries(event: BytesLike, crc_bytes: int) -> Iterator[GtidRa
 def build_artificial_gtid_list(
     position: MariadbGtidPosition, log_pos: int, *, server_id: int, crc: bool, flags: int = 0
 ) -> bytes:
-    """Build the artificial GTID_LIST that tells a replica which GTIDs it has at `log_pos`."""
+    """Build the artificial GTID_LIST event that tells a MariaDB replica its GTID position at the
+    binlog offset `log_pos`, for example after transactions were skipped.
+    """
     entries: Sequence[bytes] = [
         _GTID_LIST_ENTRY_STRUCT.pack(domain, server, sequence)
         for domain, (server, sequence) in sorted(position.last.items())
     ]
     return build_event(
         EventType.GTID_LIST,
-        # Pad an empty list, because MariaDB's own event is never shorter than this.
+        # If there are no GTIDs, pad the GTID_LIST event with two zero bytes, as MariaDB does.
         _GTID_LIST_COUNT_STRUCT.pack(len(entries) | flags) + (b"".join(entries) or b"\0\0"),
         server_id=server_id,
         crc=crc,

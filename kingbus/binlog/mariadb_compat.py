@@ -1,8 +1,9 @@
-"""Replaces or leaves out MariaDB's events 160 to 163 for replicas that do not know them.
+"""Replaces or omits MariaDB's ANNOTATE_ROWS, BINLOG_CHECKPOINT, GTID and GTID_LIST events for old
+replicas that do not understand them.
 
-This depends on the replica's `@mariadb_slave_capability`, as in MariaDB's `send_event_to_slave`.
-Replacements have the same length, so that positions stay right (`Query_log_event::dummy_event` and
-`begin_event`).
+The replica's `@mariadb_slave_capability` decides, as in MariaDB's `send_event_to_slave`. A
+replacement has the same length as the original event, so that binlog positions do not shift (see
+MariaDB's `Query_log_event::dummy_event` and `begin_event`).
 """
 
 from functools import lru_cache
@@ -27,9 +28,13 @@ CAPABILITY_TOLERATE_HOLES: Final = 2
 not understand may be omitted, instead of being replaced by dummy events.
 """
 CAPABILITY_BINLOG_CHECKPOINT: Final = 3
-"""The capability level from which a replica knows BINLOG_CHECKPOINT."""
+"""The lowest value of a replica's `@mariadb_slave_capability` at which the replica understands
+BINLOG_CHECKPOINT events.
+"""
 CAPABILITY_GTID: Final = 4
-"""The capability level from which a replica also knows GTID and GTID_LIST."""
+"""The lowest value of a replica's `@mariadb_slave_capability` at which the replica understands
+MariaDB's GTID and GTID_LIST events.
+"""
 
 _EVENT_TYPE_OFFSET: Final = 4
 _HEADER_FLAGS_OFFSET: Final = 17
@@ -43,15 +48,19 @@ so it can replace the GTID event for old replicas without shifting binlog positi
 """
 _STATUS_VAR_TIME_ZONE: Final = 5
 _TIME_ZONE_BYTES_MAX: Final = 2 + 255
-"""The largest time zone status variable: its code, a length byte, and the name. It pads a BEGIN,
-and the longest XID needs much less padding.
+"""The maximum size of a QUERY event's time zone status variable (code, length byte and name). When
+a MariaDB GTID event is replaced by a BEGIN of the same size for an old replica, this variable
+serves as padding, so this is also the maximum padding.
 """
 _DUMMY_VARIABLE: Final = b"!dummyvar"
 
 
 @lru_cache(maxsize=16)
 def unsupported_event_types(capability: int, *, annotate: bool) -> NDArray[np.bool_]:
-    """Return for each event type whether it must be changed for a client with this capability."""
+    """Return a lookup table by event type: True for the MariaDB events that must be replaced or
+    omitted for a replica with this `@mariadb_slave_capability`. `annotate` says whether the replica
+    asked for ANNOTATE_ROWS events.
+    """
     table = np.zeros(256, dtype=np.bool_)
     table[EventType.ANNOTATE_ROWS] = not annotate and (
         capability < CAPABILITY_ANNOTATE or capability >= CAPABILITY_TOLERATE_HOLES
@@ -63,8 +72,9 @@ def unsupported_event_types(capability: int, *, annotate: bool) -> NDArray[np.bo
 
 
 def build_replacement_event(event: BytesLike, capability: int, *, crc: bool) -> bytes | None:
-    """Return the replacement for an event that the client does not know, or None to leave it
-    out.
+    """Return a substitute of the same size (BEGIN or a dummy event) for a MariaDB event that an old
+    replica does not understand. Return None if the replica's `capability` allows omitting the
+    event.
     """
     type_ = event[_EVENT_TYPE_OFFSET]
     if type_ == EventType.GTID_MARIADB:
@@ -107,8 +117,9 @@ def _build_begin_event(event: BytesLike, *, crc: bool) -> bytes:
 
 
 def _build_dummy_event(event: BytesLike, *, crc: bool) -> bytes:
-    """Build a replacement of the same length that has no effect: a comment or an unused
-    variable.
+    """Build a no-op event of the same size as a MariaDB event that an old replica does not
+    understand. The result is a QUERY with an SQL comment, or a USER_VAR event if a QUERY would not
+    fit.
     """
     old_type = event[_EVENT_TYPE_OFFSET]
     changed = _copy_with_type(event, EventType.QUERY, crc=crc)

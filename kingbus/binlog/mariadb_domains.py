@@ -1,4 +1,6 @@
-"""Follows the domains of a MariaDB source's stream: where each one is, and whether it has a gap."""
+"""Tracks the last GTID of each MariaDB replication domain in the stream from the source, and
+detects missing or out-of-order transactions.
+"""
 
 from collections.abc import Sequence
 
@@ -16,7 +18,9 @@ from kingbus.binlog.resume import ResumePoint
 
 
 class DomainTracker:
-    """Tracks the position of each MariaDB domain in one stream, from its resume point on."""
+    """Tracks the last GTID received in each MariaDB replication domain during one connection to the
+    source, starting from the GTIDs that the relay had already stored.
+    """
 
     __slots__ = ("_ends", "_highest", "_last", "_may_fall", "_sought")
 

@@ -1,12 +1,12 @@
-"""MariaDB's GTIDs, `domain-server-sequence`, and its replicas' positions.
+"""Represents MariaDB GTIDs (`domain-server-sequence`) and GTID positions.
 
-They are stored in the same form as MySQL's: a key of domain and server replaces the server uuid,
+A MariaDB GTID is stored like a MySQL GTID: the packed domain and server id replace the server uuid,
 and the sequence number is the transaction number.
 
-A *position* is the last GTID of each domain. It includes everything before it in that domain, from
-any server. `MariadbGtidPosition` compares numbers, which is exact while they rise in a domain.
-Without `gtid_strict_mode` they need not: `mariadb_order` has the order of such a log, and
-`MariadbSkippedGtids` finds a position in it.
+A GTID position is the last GTID of each domain, and implies all earlier transactions of that domain
+from any server. `MariadbGtidPosition` compares sequence numbers, which is exact only if they always
+rise. Without `gtid_strict_mode` they may fall; the module `mariadb_order` and `MariadbSkippedGtids`
+handle that case.
 """
 
 import re
@@ -24,8 +24,8 @@ assumes MySQL.
 """
 
 SEQUENCE_MAX: Final = (1 << 63) - 2
-"""The highest sequence number, the same limit as for MySQL. In theory MariaDB's numbers go up to
-2^64 - 1.
+"""The highest MariaDB GTID sequence number that kingbus accepts. It equals MySQL's limit for
+transaction numbers, although MariaDB itself allows up to 2^64 - 1.
 """
 
 _MARIADB_KEY_PREFIX: Final = b"MariaDB\0"
@@ -34,29 +34,33 @@ _GTID_PATTERN: Final = re.compile(r"(\d{1,10})-(\d{1,10})-(\d{1,20})")
 _U32_MAX: Final = 0xFFFF_FFFF
 
 GtidRangeTuple: TypeAlias = tuple[bytes, str, int, int]
-"""A range of consecutive GTIDs: the server uuid (or MariaDB key), the tag, the first number and the
-last number.
+"""A range of consecutive GTIDs as (server uuid, tag, first number, last number). For MariaDB, the
+packed domain and server id take the place of the uuid.
 """
 
 
 class MalformedPositionError(KingbusError):
-    """A malformed MariaDB position."""
+    """A text is not a valid MariaDB GTID position, such as `0-1-5,1-2-7`."""
 
 
 def make_domain_server_key(domain: int, server: int) -> bytes:
-    """Return the 16-byte key that stands for a domain and server in place of a server uuid."""
+    """Pack a MariaDB domain id and server id into 16 bytes, so that a `GtidSet` can store MariaDB
+    GTIDs under this key in place of a MySQL server uuid.
+    """
     return _MARIADB_KEY_STRUCT.pack(_MARIADB_KEY_PREFIX, domain, server)
 
 
 def is_mariadb_key(uuid: bytes) -> bool:
-    """Return whether these bytes are a MariaDB key from `make_domain_server_key`, and not a server
-    uuid.
+    """Return whether this 16-byte key of a GTID set is a packed MariaDB domain and server id, as
+    opposed to a MySQL server uuid.
     """
     return uuid[:8] == _MARIADB_KEY_PREFIX and len(uuid) == _MARIADB_KEY_STRUCT.size
 
 
 def split_domain_server_key(key: bytes) -> tuple[int, int]:
-    """Return the domain id and the server id in a key from `make_domain_server_key`."""
+    """Unpack the MariaDB (domain id, server id) from the 16-byte key that a GTID set uses in place
+    of a server uuid.
+    """
     _, domain, server = _MARIADB_KEY_STRUCT.unpack(key)
     return domain, server
 
@@ -112,7 +116,8 @@ class MariadbGtidPosition:
         """Return the position made of the highest GTID of each domain in a set."""
         last: dict[int, tuple[int, int]] = {}
         if not any(map(is_mariadb_key, gtids.uuids())):
-            # Return early for a MySQL set, which has no domains and can have very many intervals.
+            # Return early for a MySQL GTID set: it has no MariaDB domains, and looping over its
+            # possibly very many intervals would waste time.
             return cls(last)
         for key, _, _, sequence in gtids.runs():
             if not is_mariadb_key(key):
@@ -123,7 +128,9 @@ class MariadbGtidPosition:
         return cls(last)
 
     def after(self, runs: Iterable[GtidRangeTuple]) -> "MariadbGtidPosition":
-        """Return the position after these transactions, which must be in the order of the log."""
+        """Return the MariaDB GTID position that results from applying the GTID ranges `runs` after
+        this position. The ranges must be in binlog order.
+        """
         last = dict(self.last)
         for key, _, _, sequence in runs:
             if is_mariadb_key(key):
@@ -162,8 +169,8 @@ class MariadbGtidPosition:
             }
         )
 
-    # The following methods have the same names as those of GtidSet, so that a dump can treat a
-    # MariaDB position like a MySQL replica's GTID set.
+    # The following methods mirror those of `GtidSet`, so that the code that sends events to
+    # replicas can treat a MariaDB GTID position like a MySQL GTID set.
 
     def contains(self, gtids: _HasGtidRanges) -> bool:
         """Return whether all GTIDs of a set are at or before this position."""
@@ -177,15 +184,19 @@ class MariadbGtidPosition:
         return number <= self.sequence_in_domain(uuid)
 
     def overlaps_range(self, uuid: bytes, _tag: str, first: int, _last: int) -> bool:
-        """Return whether any number from `first` on is at or before this position."""
+        """Return whether this MariaDB GTID position includes any transaction of a GTID range, which
+        is the case if the range's `first` sequence number is at or below the position in the same
+        domain.
+        """
         return first <= self.sequence_in_domain(uuid)
 
 
 class MariadbPositionTracker:
-    """Tracks whether a reader of the log has reached a MariaDB position, domain by domain.
+    """While a binlog is read in order, tracks for each MariaDB replication domain whether a target
+    GTID position has been reached.
 
-    As in MariaDB's `send_event_to_slave`, all transactions of a domain are before the position
-    until the position's server reaches the position's sequence number. The numbers of other servers
+    As in MariaDB's `send_event_to_slave`, a domain reaches its target only at a transaction with
+    the target's server id and at least its sequence number. The sequence numbers of other servers
     do not count.
     """
 
@@ -193,8 +204,8 @@ class MariadbPositionTracker:
 
     def __init__(self, position: MariadbGtidPosition) -> None:
         self.ahead = dict(position.last)
-        """The domains in which the reader has not reached the position yet, with their target
-        GTIDs.
+        """The MariaDB replication domains whose target GTID has not been read from the binlog yet,
+        each mapped to that GTID's (server id, sequence number).
         """
         # For each MariaDB domain and server id, this holds the last sequence number that the binlog
         # has before the target GTID position.
@@ -278,8 +289,8 @@ class MariadbSkippedGtids:
 
     def __init__(self, had: MariadbGtidPosition, until: MariadbGtidPosition | None = None) -> None:
         self.given_up: _GtidSetQueries | None = None
-        """Transactions that an operator declared lost. They are skipped wherever they are in the
-        log.
+        """The transactions that an operator declared lost with `kingbus source give-up`. They are
+        never sent to the replica, whatever its GTID position.
         """
         self.had = MariadbPositionTracker(had)
         self.until = None if until is None else MariadbPositionTracker(until)

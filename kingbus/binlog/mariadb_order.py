@@ -21,18 +21,22 @@ from kingbus.binlog.mariadb_gtid import (
 
 
 def last_sequence_by_server(gtids: GtidSet) -> dict[bytes, int]:
-    """Return the last sequence number for each key of domain and server in a set."""
+    """Return the highest sequence number for each MariaDB (domain, server id) pair in a GTID set,
+    keyed by the pair's packed 16-byte form.
+    """
     if not any(map(is_mariadb_key, gtids.uuids())):
-        # Return early for a MySQL set, which has no domains and can have very many intervals.
+        # Return early for a MySQL GTID set: it has no MariaDB domains, and looping over its
+        # possibly very many intervals would waste time.
         return {}
     return {key: last for key, _, _, last in gtids.runs() if is_mariadb_key(key)}
 
 
 def mariadb_position_at_end(gtids: GtidSet, fallen: str) -> MariadbGtidPosition:
-    """Return the MariaDB GTID position at the end of a log with this GTID set.
+    """Return the MariaDB GTID position (the last GTID of each domain) at the end of a binlog that
+    contains `gtids`.
 
-    `fallen` lists the last GTID of the domains whose sequence numbers went down, for which the set
-    alone does not show the position.
+    The last GTID normally has the domain's highest sequence number. `fallen` lists the exceptions:
+    the last GTIDs of the domains whose transactions were logged out of order.
     """
     highest = MariadbGtidPosition.from_gtid_set(gtids)
     return (
@@ -67,8 +71,9 @@ def format_out_of_order_domains(gtids: GtidSet, position: MariadbGtidPosition) -
 
 
 def update_out_of_order_domains(gtids: GtidSet, fallen: str, runs: Iterable[GtidRangeTuple]) -> str:
-    """Update `fallen`, the last GTIDs of the domains whose sequence numbers went down, after more
-    transactions. `runs` must be in log order, and `gtids` must include them.
+    """Return the new value of `fallen` after the MariaDB transactions `runs` were appended to the
+    binlog. `fallen` lists the last GTID of each domain in which that GTID does not have the highest
+    sequence number. `runs` must be in binlog order, and `gtids` must already include them.
     """
     return format_out_of_order_domains(gtids, MariadbGtidPosition.parse(fallen).after(runs))
 
@@ -108,7 +113,9 @@ def rewind_before_lost_gtids(
 
 
 def format_gtid_binlog_state(gtids: GtidSet, position: MariadbGtidPosition) -> str:
-    """Format `gtid_binlog_state`: each server's last GTID, with a domain's position listed last."""
+    """Format a GTID set as MariaDB's `@@gtid_binlog_state`: the last GTID of each domain and
+    server. Within each domain, the most recent GTID (given by `position`) comes last.
+    """
     ends = [
         (*split_domain_server_key(key), end) for key, end in last_sequence_by_server(gtids).items()
     ]
@@ -117,7 +124,9 @@ def format_gtid_binlog_state(gtids: GtidSet, position: MariadbGtidPosition) -> s
 
 
 def parse_gtid_binlog_state(text: str) -> MariadbGtidPosition:
-    """Return the position in a `gtid_binlog_state` text. Raises MalformedPositionError."""
+    """Parse MariaDB's `@@gtid_binlog_state`, and return the last listed GTID of each domain as a
+    GTID position. Raises MalformedPositionError.
+    """
     parts = (MariadbGtidPosition.parse(each).last for each in text.split(","))
     return MariadbGtidPosition({domain: end for part in parts for domain, end in part.items()})
 

@@ -1,7 +1,8 @@
-"""Walks over the received packets, checks their numbers, and hands each to its parser.
+"""Splits the bytes from the source into MySQL packets, checks their sequence numbers, and passes
+each packet to the right parser.
 
-Runs of ordinary events go to `run_parser` together. Artificial events, heartbeats, the first events
-of a file and events of several packets are rare, and are handled one by one.
+Consecutive ordinary binlog events go to `run_parser` in bulk. Artificial events, heartbeats, a
+binlog file's header events and multi-packet events are rare, and are handled one by one.
 """
 
 import numpy as np
@@ -33,8 +34,8 @@ from kingbus.binlog.stream_state import StreamState
 
 
 class PacketScanner:
-    """Splits the receive buffer into packets for the parsers. `BinlogStreamParser` documents the
-    options.
+    """Splits the bytes received from the source into MySQL packets, checks their sequence numbers,
+    and passes each packet to the parser for its kind of binlog event.
     """
 
     def __init__(
@@ -85,7 +86,9 @@ class PacketScanner:
         return is_full or bool(len(offsets))
 
     def _scan_packets(self, offsets: IndexArray, stop: int) -> None:
-        """Process the packets at `offsets` in the buffer, the last of which ends at `stop`."""
+        """Check the sequence numbers of the MySQL packets that start at `offsets` in the receive
+        buffer, and parse their binlog events. The last packet ends at offset `stop`.
+        """
         state = self._state
         buffer = state.buffer
         bytes8, u32 = buffer.bytes8, buffer.unaligned_int_view("<u4")
@@ -118,8 +121,8 @@ class PacketScanner:
                 buffer.unaligned_int_view("<u2")[offsets + PACKET_FLAGS_OFFSET] & FLAG_ARTIFICIAL
             ) != 0
         special |= unplaced
-        # The offsets stay valid during this loop, because discarding a packet only advances `base`
-        # and never moves data in the buffer.
+        # The packet offsets stay valid during this loop: discarding a packet, such as a heartbeat,
+        # only advances the receive buffer's start offset and never moves data.
         first = 0
         for at in np.flatnonzero(special).tolist():
             if first < at:
@@ -141,7 +144,10 @@ class PacketScanner:
             )
 
     def _handle_special_packet(self, at: int, stop: int) -> None:
-        """Handle a packet that is not an ordinary event, or whose event spans several packets."""
+        """Handle one MySQL packet that the bulk parser cannot take: an EOF or ERR packet, a
+        heartbeat, an artificial event, a binlog file's header event, or part of a multi-packet
+        event.
+        """
         state = self._state
         data, length = state.buffer.data, stop - at - PACKET_HEADER_BYTES
         if state.large is not None:
@@ -196,7 +202,9 @@ class PacketScanner:
             self._handle_start_encryption(at, stop, header, event)
         elif header.type == EventType.GTID_LIST and header.is_artificial:
             state.check_crc(event, header.type)
-            # Like MySQL's heartbeat, an artificial GTID_LIST marks the end of skipped events.
+            # MariaDB sends an artificial GTID_LIST event after it has skipped transactions that the
+            # relay already has. Advance to the binlog position in that event, as for a MySQL
+            # heartbeat.
             position = state.cursor + ((header.log_pos - state.cursor) & POSITION_MASK_32)
             self._files.skip_to_position(position, "GTID_LIST")
             self._batches.discard_packet(stop)
@@ -223,16 +231,16 @@ class PacketScanner:
     def _handle_start_encryption(
         self, at: int, stop: int, header: EventHeader, event: memoryview
     ) -> None:
-        """Handle START_ENCRYPTION, which marks an encrypted MariaDB file that is sent in plain
-        text.
+        """Handle the START_ENCRYPTION event of a MariaDB binlog file that is encrypted on the
+        source's disk; the source decrypts the events before sending them.
 
-        The event is part of the file, between the FORMAT_DESCRIPTION and the GTID_LIST.
+        The event is a regular part of the file, between FORMAT_DESCRIPTION and GTID_LIST.
         """
         state = self._state
         if header.log_pos == 0:
             state.check_crc(event, header.type)
-            # Discard the event, because it is only a copy that the source sends before the
-            # requested position.
+            # Discard this START_ENCRYPTION event. Replication resumes in the middle of the binlog
+            # file, and the source has only repeated the event from the file's start.
             self._batches.discard_packet(stop)
             return
         expects_gtid_list = state.expects_previous_gtids

@@ -21,9 +21,9 @@ _END, _COMPRESSION, _UNPACKED_SIZE = 0, 2, 3
 _ZSTD, _NONE = 0, 255
 _HEADER_BYTES_MAX: Final = 4 << 10
 _DECOMPRESS_STEP_BYTES: Final = 256
-"""How many compressed bytes are decompressed in one step. The library cannot limit a step's output,
-so the input is limited. Four bytes can stand for a block of 128 KiB, so a step gives about 8 MiB at
-most.
+"""How many bytes of a zstd-compressed transaction are decompressed per call. The zstandard library
+cannot limit a call's output, so limiting the input bounds memory: four bytes can expand to 128 KiB,
+so one call yields about 8 MiB at most.
 """
 _ZSTD_WINDOW_BYTES_MAX: Final = 128 << 20
 """The largest zstd window that is accepted. The highest compression level needs this much; the
@@ -32,7 +32,9 @@ default level needs 2 MiB.
 
 
 def is_event_untruncated(event: bytes) -> bool:
-    """Return whether `PayloadReader` returned all of this event, and not only its beginning."""
+    """Return whether an event from a compressed transaction has the full size that its header
+    declares. `PayloadReader` truncates events larger than `EVENT_BYTES_MAX`.
+    """
     return len(event) == _declared_event_size(event)
 
 
@@ -46,25 +48,31 @@ class PayloadReader:
     """
 
     def __init__(self) -> None:
-        # These bytes are the incomplete start of the payload header or of a zstd frame.
+        # This holds input bytes that cannot be parsed until more arrive: an incomplete
+        # TRANSACTION_PAYLOAD header, or the first bytes of a zstd frame.
         self._kept = b""
         self._unpack: zstandard.ZstdDecompressionObj | None = None
         # The compression type is None until the payload header has been read.
         self._compression: int | None = None
-        # This many bytes of the size stated in the header have yet to be decompressed.
+        # This is the number of decompressed bytes still expected, according to the uncompressed
+        # size in the TRANSACTION_PAYLOAD header; None if that size is unknown.
         self._left: int | None = None
         self._events = bytearray()
-        self._skipped = 0  # This many bytes of an oversized event have yet to be skipped.
+        # An event larger than `EVENT_BYTES_MAX` is truncated. This counts its remaining bytes,
+        # which have yet to be discarded.
+        self._skipped = 0
 
     @property
     def is_complete(self) -> bool:
-        """Whether the parts so far are a whole payload."""
+        """Whether the bytes fed in so far form a complete compressed transaction, with no
+        unfinished zstd frame or inner event.
+        """
         is_in_event = bool(self._events or self._skipped)
         return self._compression is not None and not (self._unpack or self._left or is_in_event)
 
     def take(self, part: bytes) -> Iterator[bytes]:
-        """Decompress the next part, and yield the events that are now complete; see
-        `is_event_untruncated`.
+        """Decompress the next bytes of a TRANSACTION_PAYLOAD event, and yield each inner event that
+        is now complete. Events larger than `EVENT_BYTES_MAX` are truncated.
 
         Raises MalformedEventError.
         """
@@ -72,8 +80,8 @@ class PayloadReader:
             yield from self._split_into_events(data)
 
     def decompress_raw_bytes(self, part: bytes) -> Iterator[bytes]:
-        """Decompress the next part like `take`, but yield raw bytes without regard to event
-        boundaries.
+        """Decompress the next bytes of a TRANSACTION_PAYLOAD event, and yield the output as raw
+        chunks, without splitting it into events.
         """
         if self._compression is None:
             part = self._read_header(self._kept + part)
@@ -83,8 +91,8 @@ class PayloadReader:
                 yield data
 
     def _read_header(self, start: bytes) -> bytes:
-        """Read the payload's header, and return the bytes after it; b"" if it is still
-        incomplete.
+        """Parse the header of a TRANSACTION_PAYLOAD event (compression type and uncompressed size),
+        and return the bytes that follow the header. Return b"" if the header has not fully arrived.
         """
         at, fields = HEADER_BYTES, {_COMPRESSION: _ZSTD}
         while at < len(start):

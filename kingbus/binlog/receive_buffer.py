@@ -1,11 +1,12 @@
-"""The buffer for received packets that are not in a batch yet, and the search for their boundaries.
+"""Buffers the bytes received from the source, and finds the boundaries of the MySQL packets in
+them.
 
-The receiver reads from the socket directly into `free()`, and a batch's packets are copied once,
-when the batch is made.
+The socket is read directly into this buffer, and packets are copied only once, when they become a
+Raft log entry.
 
-For small packets the boundaries are guessed. An event contains its own size, so a packet with an
-event starts where the values at two offsets, 14 bytes apart (16 with semi-sync), match. numpy finds
-all such places at once. Then each packet must start where the one before it ends.
+For small packets, numpy finds the boundaries without a Python loop. A packet's length and its
+event's size field are at a fixed distance and must agree, so numpy finds all offsets where they do.
+A candidate is accepted only if it starts where the previous packet ends.
 """
 
 from mmap import mmap
@@ -17,14 +18,18 @@ from numpy.typing import NDArray
 
 PACKET_HEADER_BYTES: Final = 4
 PACKET_LENGTH_MAX: Final = 0xFF_FFFF
-"""A packet of this length continues in the next one."""
+"""The maximum payload length of a MySQL packet. A payload of exactly this length continues in the
+next packet.
+"""
 
 READ_BYTES_MIN: Final = 256 << 10
-"""The least free memory for a read. At 500 MB/s a read returns about this much."""
+"""The minimum free buffer space offered for one read from the source's socket. At 500 MB/s, one
+read returns about this many bytes.
+"""
 
 _END_PADDING_BYTES: Final = 64
-"""Spare bytes at the end of the buffer, so that the header fields of many packets can be read at
-once without checking for short packets.
+"""The number of spare bytes at the end of the receive buffer. They let numpy read the event header
+fields of all packets at once without running past the buffer if the last packet is short.
 """
 
 _SMALL_PACKET_AVERAGE_BYTES: Final = 160
@@ -66,8 +71,8 @@ class ReceiveBuffer:
     )
 
     def __init__(self, *, bytes_usual: int, bytes_max: int, prefix_bytes: int = 0) -> None:
-        """Create a buffer for packets that have `prefix_bytes` between the OK byte and each
-        event.
+        """Create the buffer for MySQL packets from the source. `prefix_bytes` is the number of
+        bytes between a packet's OK byte and its event: 2 with semi-sync headers, and otherwise 0.
         """
         self._prefix = prefix_bytes
         self._capacity_usual = bytes_usual + READ_BYTES_MIN + _END_PADDING_BYTES
@@ -93,11 +98,12 @@ class ReceiveBuffer:
         return self.end - self.base
 
     def get_write_buffer(self) -> memoryview:
-        """Return free memory to read into, at least READ_BYTES_MIN. Call `commit_written_bytes`
-        afterwards.
+        """Return at least `READ_BYTES_MIN` bytes of free memory into which the caller reads from
+        the socket. Afterwards, the caller must report the number of bytes read to
+        `commit_written_bytes`.
 
-        Offsets in the buffer may change. Raises BufferError if the buffer is full because complete
-        packets were not removed.
+        Buffered data may move, which invalidates earlier offsets. Raises BufferError if the buffer
+        is full because complete packets were not consumed.
         """
         held, capacity = len(self), len(self.data)
         if not held:
@@ -120,9 +126,9 @@ class ReceiveBuffer:
         assert self.end <= len(self.data) - _END_PADDING_BYTES
 
     def find_complete_packets(self, at: int, until: int) -> tuple[NDArray[np.int64], int]:
-        """Return the offsets of the complete packets that start from `at` and before `until`.
-
-        The second value is the end of the last packet, which may lie after `until`.
+        """Find the complete MySQL packets that start at buffer offsets from `at` up to, but not
+        including, `until`. Return their start offsets and the end of the last packet, which may lie
+        after `until`.
         """
         limit = min(until, self.end - PACKET_HEADER_BYTES + 1)
         if at >= limit:
@@ -134,8 +140,8 @@ class ReceiveBuffer:
             + PACKET_HEADER_BYTES,
         )
         if second > self.end:
-            # Return cheaply if the first packet is incomplete. For a large packet this may happen
-            # every 16 KiB.
+            # Return at once if the first MySQL packet has not fully arrived. This case must be
+            # cheap, because a large packet may arrive in many reads of 16 KiB.
             return _NO_OFFSETS, at
         may_guess = self._is_dense and limit - second >= _GUESS_BYTES_MIN
         guessed, at = self._guess(at, limit) if may_guess else (_NO_OFFSETS, at)
@@ -151,8 +157,9 @@ class ReceiveBuffer:
         return offsets, at
 
     def _guess(self, at: int, limit: int) -> tuple[NDArray[np.int64], int]:
-        """Find the leading packets that contain events with numpy, and return their offsets and
-        end.
+        """Find the boundaries of consecutive binlog event packets from buffer offset `at` on, using
+        numpy instead of a Python loop. Return the packets' start offsets, and the offset from which
+        the caller must continue with a loop.
         """
         low, words = self.bytes8, self.unaligned_int_view("<u4")
         # A packet with an event starts where the packet length matches the size in the event

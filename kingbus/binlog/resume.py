@@ -23,18 +23,20 @@ from kingbus.pb.command_pb2 import FileStart, LastTransaction
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResumePoint:
-    """The place in the source's binlog at which the relay resumes replication, according to the
-    relay's state when the new connection to the source was recorded.
+    """Where the relay resumes replication when it connects to the source: the last stored binlog
+    file and position, and the GTIDs already stored.
     """
 
     channel: int
     epoch: int
     session: int
     by_position: bool
-    """Whether the dump starts at a file and position, so that the source skips nothing."""
+    """Whether the relay requests the binlog by file and position instead of by GTID set. By
+    position, the source sends every event and skips no transactions.
+    """
     file_name: str
-    """The source's name for the relay's last binlog file. It is empty if the relay has no file of
-    the current epoch (the series of files from one source).
+    """The name, at the source, of the last binlog file that the relay has stored. It is empty if
+    the relay has no file from this source to continue.
     """
     position: int
     """The position at which the last complete transaction ends in the relay's last binlog file."""
@@ -43,7 +45,9 @@ class ResumePoint:
     and adds each transaction that it receives from the source.
     """
     file_created: int
-    """The timestamp of the last file's FORMAT_DESCRIPTION; 0 if there is no file."""
+    """The timestamp in the FORMAT_DESCRIPTION event of the relay's last binlog file, used to
+    recognize that file at the source; 0 if the relay has no file.
+    """
     file_start: FileStart | None
     last_transaction: LastTransaction | None
     """The last transaction that the relay has stored. If replication resumes at or before its
@@ -57,36 +61,39 @@ class ResumePoint:
     gtid_mode: bool = True
     """Whether every transaction must have a GTID."""
     creation_time_by_stored_file: Mapping[str, int] = field(default_factory=dict)
-    """The names of the binlog files received from this source in the current series (epoch), each
-    with the timestamp of its FORMAT_DESCRIPTION, or 0 if the file is purged.
+    """Maps the name of each binlog file already received from this source to the timestamp of its
+    FORMAT_DESCRIPTION event, or to 0 if the relay has purged the file. It reveals when the source
+    reuses a file name.
     """
     source_may_skip_transactions: bool = True
-    """Whether the source's file may have transactions after `position` that the relay already has,
-    which the source then skips.
+    """Whether the source may legitimately skip transactions after `position` in the current binlog
+    file, because the relay may already have those transactions. If False, such a skip means that
+    the source's file differs from the relay's copy.
     """
     mariadb_position: MariadbGtidPosition | None = None
-    """The GTID position after which MariaDB is asked to continue; None if that is the end of
-    `executed`.
+    """The GTID position after which a MariaDB source is asked to send transactions. None means the
+    highest GTID of each domain in `executed`.
     """
     allows_out_of_order_sequences: bool = True
-    """Whether all cluster nodes are new enough to serve a MariaDB domain whose sequence numbers go
-    down.
+    """Whether out-of-order MariaDB GTID sequence numbers are accepted from the source. This
+    requires that every cluster node runs a kingbus version that can serve such a binlog.
     """
 
     @property
     def last_gtids(self) -> MariadbGtidPosition:
-        """The MariaDB position to continue after: `mariadb_position`, or else the end of
-        `executed`.
+        """The GTID position after which a MariaDB source is asked to send transactions:
+        `mariadb_position` if set, and otherwise the highest GTID of each domain in `executed`.
         """
         return self.mariadb_position or MariadbGtidPosition.from_gtid_set(self.executed)
 
 
 class ResentEventChecker:
-    """Checks the events that the source sends from the part of a file that is already stored.
+    """After a reconnect, checks the events that the source sends again from the part of a binlog
+    file that the relay has already stored.
 
-    In a dump by position, the last stored transaction arrives again and is compared. In a dump by
-    GTID the source may send any transaction there, which counts as stored only if the relay has its
-    GTID.
+    When replicating by position, the last stored transaction arrives again and is compared. When
+    replicating by GTID, the source may send any transaction from that part, and the relay must
+    already have its GTID.
     """
 
     __slots__ = ("_has_first", "_has_gtid", "_has_last", "_last", "_resume")
@@ -112,8 +119,8 @@ class ResentEventChecker:
         return SourceLostTailError(text) if self._resume.by_position else DifferentFileError(text)
 
     def check_previous_gtids(self, previous_gtids: bytes) -> None:
-        """Raise SourceError unless the source's file has the same previous GTIDs as the stored
-        file.
+        """Raise SourceError if the PREVIOUS_GTIDS event of the source's binlog file differs from
+        that of the relay's stored file with the same name.
         """
         start = self._resume.file_start
         if start is not None and start.previous_gtids not in {b"", previous_gtids}:
@@ -154,7 +161,8 @@ class ResentEventChecker:
                 f"{resume.file_name} lies inside an event, but the relay's last event ends there"
             )
         unproven = (classes != EventClass.FILE) & (classes != EventClass.IGNORE)
-        # An INCIDENT event needs special handling, because it may stand alone without a GTID.
+        # Mark the INCIDENT events. Unlike other data events, an INCIDENT may occur outside any
+        # transaction, so no GTID can prove that the relay has already stored it.
         is_incident = classes == EventClass.INCIDENT
         if resume.by_position:
             unproven &= ~is_incident

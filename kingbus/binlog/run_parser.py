@@ -36,7 +36,9 @@ _TYPES_AFTER_SKIPPED_GROUP: Final = frozenset(
         EventType.STOP,
     )
 )
-"""The event types that can directly follow transactions (event groups) that MariaDB has skipped."""
+"""The event types that may come next after a MariaDB source has skipped transactions that the relay
+already has. A jump in the binlog position is accepted only before one of these events.
+"""
 
 
 class BulkEventParser:
@@ -64,8 +66,9 @@ class BulkEventParser:
             offsets, stops = offsets[count:], stops[count:]
 
     def _parse_contiguous(self, offsets: IndexArray, stops: IndexArray) -> int:
-        """Process the leading events that are contiguous in the file, and return how many there
-        were.
+        """Parse binlog events up to the first event with an unexpected position or a wrong
+        checksum, and return the number of events parsed. If the very first event is wrong, raise
+        its error.
         """
         state = self._state
         sizes = stops - offsets - PACKET_EVENT_OFFSET
@@ -100,11 +103,12 @@ class BulkEventParser:
         return taken
 
     def _follow_mariadb_skip(self, at: int, size: int) -> bool:
-        """Detect that a MariaDB source skipped transactions before this event, and continue there.
+        """If this event's position shows that a MariaDB source has skipped transactions, advance
+        the stream to the event and return True.
 
-        Return whether it did. In a dump by GTID, MariaDB skips the transactions that the relay has
-        of each domain. It sends a GTID_LIST only when a domain reaches its start position;
-        otherwise only the next event's position shows the skip.
+        When replicating by GTID, MariaDB skips the transactions that the relay already has. It
+        announces a skip with a GTID_LIST event only when a domain reaches the requested GTID;
+        otherwise only the jump in position reveals the skip.
         """
         state = self._state
         data = state.buffer.data
@@ -201,8 +205,8 @@ class BulkEventParser:
         return count
 
     def _event_crc(self, at: int, stop: int) -> int:
-        """Return an event's CRC32: its own checksum if it has one, and otherwise a computed
-        value.
+        """Return the CRC32 of the binlog event in the packet between the buffer offsets `at` and
+        `stop`. Use the event's stored checksum if there is one, and otherwise compute the CRC32.
         """
         state = self._state
         if state.reader.crc_bytes:
@@ -240,7 +244,8 @@ class BulkEventParser:
         )
         if len(split.starts) != len(gtids):
             runs = [GtidRange(uuid=b"", tag="", first=1, last=len(split.starts))]
-        # All checks are done. The code below changes the stream's state, and raises no errors.
+        # All binlog events have now been validated. The code below updates the parser's state and
+        # must not raise, so that an error never leaves the state half updated.
         if (at := types.tobytes().rfind(EventType.INCIDENT)) >= 0:
             state.incident = f"{state.file}:{ends[at]}"
         self._batches.begin_batch_if_empty()

@@ -1,12 +1,13 @@
-"""Removes the semi-sync headers from a source's stream, and encodes acknowledgements.
+"""Removes the semi-sync headers from the source's replication stream, and encodes semi-sync
+acknowledgements.
 
-With semi-sync each event has a header of two bytes: `0xef`, and whether the source waits for an
-acknowledgement. After an event for which it waits, the source restarts its packet numbers. Both
-effects are removed here, so that the stored bytes are the same as without semi-sync.
+With semi-sync, each event has a two-byte header: `0xef`, and a flag that requests an
+acknowledgement. After such a request, the source restarts its packet sequence numbers. Both effects
+are undone here, so that the stored bytes are the same as without semi-sync.
 
-Runs of complete packets are converted by some forty numpy calls; `steady_parser` handles a few
-small transactions itself. Large events are passed on as their bytes arrive. They are handled packet
-by packet, because without the header an event that needs several packets is split at other offsets.
+Complete packets are converted in bulk with numpy, while `steady_parser` converts a few small
+transactions itself. Large events are forwarded as their bytes arrive, and are split into packets
+anew, because removing the header shifts the packet boundaries.
 """
 
 from collections.abc import Iterator
@@ -22,12 +23,12 @@ from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
 SEMI_SYNC_MAGIC: Final = 0xEF
 SEMI_SYNC_HEADER_BYTES: Final = 2
 ACK_REQUEST_PREFIX: Final = bytes((0, SEMI_SYNC_MAGIC, 1))
-"""The bytes that precede each event for which the source waits. An event's data may contain the
-same bytes.
+"""The OK byte and semi-sync header that precede a binlog event for which the source requests an
+acknowledgement. The same three bytes can also occur by chance inside an event.
 """
 BUFFER_BYTES: Final = 1 << 20
-"""The size of the buffer for the semi-sync stream: twice the size of a read, since few packets are
-large.
+"""The size of the buffer that holds the source's packets until their semi-sync headers are removed.
+Twice the size of one socket read is enough, because large packets are forwarded in parts.
 """
 
 PASSED_ON_FROM: Final = 256 << 10
@@ -37,14 +38,17 @@ Waiting for the complete packet would mean copying up to 16 MiB at once.
 
 _MAGIC_BYTE_OFFSET: Final = PACKET_HEADER_BYTES + 1  # The semi-sync magic byte follows the OK byte.
 _NEEDS_ACK_OFFSET: Final = _MAGIC_BYTE_OFFSET + 1
-# This is the offset of the size field in the event's own header.
+# This is the offset of the binlog event's size field from the start of a MySQL packet that has a
+# semi-sync header.
 _EVENT_SIZE_OFFSET: Final = PACKET_HEADER_BYTES + 1 + SEMI_SYNC_HEADER_BYTES + 9
 _SLICE_COPY_AVERAGE_BYTES_MIN: Final = 16 << 10
 """From this average packet size on, semi-sync headers are removed by copying the bytes between them
 slice by slice. For smaller packets, a single numpy copy with a mask is faster.
 """
 _PACKET_BYTES_MIN: Final = _EVENT_SIZE_OFFSET + 4 - PACKET_HEADER_BYTES
-"""The shortest packet that contains an event's size; no event is shorter."""
+"""The minimum payload length of a semi-sync packet: the OK byte, the semi-sync header, and the
+event header up to its size field. A shorter event packet is malformed.
+"""
 _ACK_PACKET_STRUCT: Final = Struct("<IBQ")
 """The layout of a semi-sync acknowledgement: the packet's length and sequence number (0), the magic
 byte, and the binlog position. The file name follows.
@@ -86,10 +90,12 @@ class SemiSyncStream:
         MiB.
         """
         self.is_active: bool | None = None
-        """Whether the source sends headers; None before its first packet."""
+        """Whether the source puts a semi-sync header before each binlog event; None until the first
+        packet has arrived.
+        """
         self.is_asked = False
-        """Whether the source has requested an acknowledgement. The code that acknowledges resets
-        this.
+        """Whether the source is waiting for a semi-sync acknowledgement. The caller resets this
+        flag when it takes over the request.
         """
         self.asked = 0
         """The number of semi-sync acknowledgements that the source has requested on this
@@ -104,15 +110,21 @@ class SemiSyncStream:
             bytes_max=BUFFER_BYTES,
             prefix_bytes=SEMI_SYNC_HEADER_BYTES,
         )
-        self._sent = 1  # This is the sequence number of the next packet that is passed on.
+        # This is the MySQL sequence number for the next packet that is forwarded to the binlog
+        # parser. Packets are renumbered because a semi-sync source restarts its own numbering.
+        self._sent = 1
         self._large: _LargeEventSplitter | None = None
-        # This many bytes have yet to arrive of a large packet that is passed on in parts.
+        # A large MySQL packet is forwarded to the binlog parser in parts, as its bytes arrive. This
+        # counts the packet's bytes that have not arrived yet.
         self._left = 0
-        # This is true if the large packet being passed on is the last packet of its event.
+        # This is true if the large MySQL packet now being forwarded to the binlog parser is the
+        # last packet of its binlog event.
         self._is_last = False
 
     def get_write_buffer(self) -> memoryview:
-        """Return free memory to read the socket into. Call `commit_written_bytes` afterwards."""
+        """Return free buffer memory into which the caller reads bytes from the source's socket.
+        Afterwards, the caller must report the number of bytes read to `commit_written_bytes`.
+        """
         return (
             self._plain.get_write_buffer()
             if self.is_active is False
@@ -120,7 +132,10 @@ class SemiSyncStream:
         )
 
     def commit_written_bytes(self, count: int) -> None:
-        """Process `count` bytes that were read into the memory from `get_write_buffer`."""
+        """Process the `count` bytes that the caller has read into the memory from
+        `get_write_buffer`: remove any semi-sync headers, and forward the packets to the binlog
+        parser.
+        """
         if self.is_active is False:
             self._plain.commit_written_bytes(count)
             return
@@ -138,15 +153,16 @@ class SemiSyncStream:
             self._large, self._left = None, 0
 
     def _detect_semi_sync(self) -> bool:
-        """Detect from the first packet whether the source uses semi-sync. Return False if too
-        early.
+        """Set `is_active` according to whether the source's first packet has a semi-sync header.
+        Return False if too few bytes have arrived to tell.
         """
         buffer = self._buffer
         if len(buffer) <= _MAGIC_BYTE_OFFSET:
             return False
         first = buffer.data[buffer.base + PACKET_HEADER_BYTES]
-        # A stream without headers starts with an artificial ROTATE at time 0. Errors have no
-        # header.
+        # Without semi-sync, the first event is an artificial ROTATE with timestamp 0, so its first
+        # byte cannot be mistaken for the semi-sync magic byte. An ERR packet never has a semi-sync
+        # header, so it does not show that semi-sync is off.
         self.is_active = (
             first != 0 or buffer.data[buffer.base + _MAGIC_BYTE_OFFSET] == SEMI_SYNC_MAGIC
         )
@@ -158,20 +174,25 @@ class SemiSyncStream:
         buffer.base = buffer.end
 
     def is_between_events(self) -> bool:
-        """Return whether all received bytes have been passed on, and end with a whole event."""
+        """Return whether all bytes from the source have been forwarded to the binlog parser, and no
+        binlog event has only partly arrived.
+        """
         buffer = self._buffer
         return self.is_active is not None and buffer.base == buffer.end and self._large is None
 
     def advance_past_fast_path(self, next_number: int, packets: int, asked: int) -> None:
-        """Advance the sequence numbers and counters past packets that the fast parser for small
-        transactions (`steady_parser`) has handled instead of this stream.
+        """Update the packet sequence numbers and the count of semi-sync acknowledgement requests
+        after `packets` packets bypassed this object, because the low-latency parser for small
+        transactions handled them.
         """
         self.next_number = next_number
         self._sent = (self._sent + packets) & 0xFF
         self.asked += asked
 
     def _strip_semi_sync_headers(self) -> None:
-        """Convert all complete packets, and the part of a large packet that has arrived."""
+        """Remove the semi-sync headers from the buffered packets, and forward the packets to the
+        binlog parser. A large packet is forwarded even if it has only partly arrived.
+        """
         if self._left and not self._continue_packet():
             return
         buffer = self._buffer
@@ -205,7 +226,8 @@ class SemiSyncStream:
         lengths = np.diff(offsets, append=stop) - PACKET_HEADER_BYTES
         is_event = bytes8[offsets + PACKET_HEADER_BYTES] == 0
         marked = is_event & (lengths >= _PACKET_BYTES_MIN)
-        # An ERR or EOF packet ends the stream and has no header.
+        # Flag the event packets that lack a semi-sync header. ERR and EOF packets are exempt,
+        # because they never have that header.
         wrong = is_event & ~(marked & (bytes8[offsets + _MAGIC_BYTE_OFFSET] == SEMI_SYNC_MAGIC))
         requests = np.flatnonzero(marked & (bytes8[offsets + _NEEDS_ACK_OFFSET] != 0))
         numbers = self._expected_sequence_numbers(len(offsets), requests)
@@ -232,8 +254,9 @@ class SemiSyncStream:
         self._plain.receive(bytes8[first:stop][keep].data)
 
     def _expected_sequence_numbers(self, count: int, requests: IndexArray) -> IndexArray:
-        """Return the expected sequence numbers, which restart at 1 after each acknowledgement
-        request.
+        """Return the MySQL sequence numbers that the next `count` packets must have. `requests` has
+        the indexes of the packets that request a semi-sync acknowledgement; after each, the source
+        restarts its numbering at 1.
         """
         places = np.arange(count)
         numbers = places + self.next_number
@@ -269,8 +292,9 @@ class SemiSyncStream:
         self.asked += count
 
     def _convert_large_event(self, offsets: IndexArray, lengths: IndexArray, at: int) -> int:
-        """Convert the complete packets of a large event from index `at` on; return the next
-        index.
+        """Forward the packets of a multi-packet binlog event without its semi-sync header, starting
+        with the packet at index `at` of `offsets`. Return the index of the first packet that was
+        not handled.
         """
         while at < len(offsets):
             start = self._begin_packet(int(offsets[at]), int(lengths[at]))
@@ -281,8 +305,8 @@ class SemiSyncStream:
         return at
 
     def _begin_incomplete_packet(self) -> None:
-        """Start passing on the incomplete packet at the end of the buffer, if that packet is
-        large.
+        """If the buffer ends with a large MySQL packet that has only partly arrived, start
+        forwarding that packet to the binlog parser instead of waiting for the rest.
         """
         buffer = self._buffer
         is_first = self._large is None
@@ -305,7 +329,10 @@ class SemiSyncStream:
         return not self._left
 
     def _begin_packet(self, start: int, length: int) -> int:
-        """Check the header of a large event's packet, and return where the event's bytes begin."""
+        """Start forwarding one MySQL packet of a large binlog event. Check the packet's sequence
+        number, and return the buffer offset at which the event's bytes begin, after the packet
+        header and any semi-sync header.
+        """
         number = self._buffer.data[start + 3]
         if number != self.next_number:
             self._raise_malformed_packet(start, self.next_number)
@@ -348,7 +375,9 @@ class SemiSyncStream:
                 self._record_ack_requests(1)
 
     def _build_packet_header(self, length: int) -> bytes:
-        """Build the header of the next packet to pass on, and advance the sequence number."""
+        """Build the four-byte MySQL header (length and sequence number) for the next packet that is
+        forwarded to the binlog parser, and advance the sequence number.
+        """
         number, self._sent = self._sent, (self._sent + 1) & 0xFF
         return length.to_bytes(3, "little") + bytes((number,))
 
@@ -361,7 +390,8 @@ class _LargeEventSplitter:
         self._size = size
         self._length_max = length_max
         self._event_left = size
-        # This many bytes of the event are not yet assigned to a packet.
+        # This counts the payload bytes (the OK byte and the binlog event) that no output packet
+        # covers yet.
         self._payload_left = 1 + size
         self._packet_left = 0
         self._was_full = False

@@ -59,7 +59,8 @@ _unpack_mariadb_gtid: Final = Struct(f"<{mariadb.GTID_SERVER_ID_OFFSET}xI10xQIB"
 """Unpacks the server id, sequence number, domain and flags of a MariaDB GTID event."""
 _unpack_u32: Final = Struct("<I").unpack_from
 
-# Keep these values as plain integers, because members of an enum are slow to look up.
+# Convert these event types and classes to plain integers, because looking up an enum member is too
+# slow for the parser's per-event loop.
 _GTID_EVENT_TYPE: Final = int(EventType.GTID)
 _ANONYMOUS_GTID_EVENT_TYPE: Final = int(EventType.ANONYMOUS_GTID)
 _TAGGED_GTID_EVENT_TYPE: Final = int(EventType.GTID_TAGGED)
@@ -72,8 +73,9 @@ _CLASS_INSIDE_TRANSACTION: Final = bytes(
     code if code in {EventClass.PRE_STATEMENT, _STATEMENT_CLASS, *_END_CLASSES} else 0
     for code in CLASS_OF_TYPE.tolist()
 )
-"""For each event type, its `EventClass` if such an event is usual inside a transaction, and
-otherwise 0.
+"""A lookup table from a binlog event's type code to its role in a transaction (`EventClass`). Types
+that normally do not occur inside a transaction map to 0, which makes the fast parser hand the input
+to the general parser.
 """
 _TRANSACTION_LENGTH_OFFSET: Final = GTID_TIMESTAMP_OFFSET + GTID_TIMESTAMP_BYTES
 _SINGLE_STATEMENT_FLAGS: Final = mariadb.FLAG_STANDALONE | mariadb.FLAG_COMPLETED_XA
@@ -90,7 +92,9 @@ class FastPathBatch(IngestedBatch):
     remaining bytes begin the next transaction, and must be passed in again.
     """
     is_awaited: bool
-    """Whether the source has asked for an acknowledgement."""
+    """Whether the source has requested a semi-sync acknowledgement for any of these
+    transactions.
+    """
 
 
 INCOMPLETE_TRANSACTION: Final = FastPathBatch(
@@ -114,8 +118,9 @@ class FastPathParser:
         self._bytes_max = min(FAST_PATH_BYTES_MAX, batch_bytes)
 
     def is_ready(self, semi_sync: SemiSyncStream | None) -> bool:
-        """Return whether this fast parser may take the next bytes: the general parser has nothing
-        pending, and the stream is between transactions.
+        """Return whether this low-latency parser may handle the next bytes from the source. That
+        requires that the stream is between two transactions, and that the general numpy parser has
+        no buffered data.
         """
         state = self._state
         transactions = state.transactions
@@ -282,7 +287,8 @@ class FastPathParser:
             return INCOMPLETE_TRANSACTION
         if not state.transactions.try_add_to_executed(runs, is_mariadb=is_mariadb):
             return None
-        # All checks have passed, so the code below updates the stream's state and rejects nothing.
+        # The received transactions are now fully validated. The code below updates the parser's
+        # state, so it must no longer fall back to the general parser.
         at, stored, events, came, asked, first_time, last_time = whole[0]
         start, end, first_event, event = whole[1]
         meta = EventBatch()
@@ -319,7 +325,9 @@ class FastPathParser:
 
 
 def _read_transaction_length(event: bytes, stop: int) -> int:
-    """Return the transaction length in a GTID event that has one, or -1 for an unusual encoding."""
+    """Return the `transaction_length` field of a MySQL GTID event. Return -1 if the field is
+    truncated or too large for its two-byte form, so that the general parser handles the event.
+    """
     at = _TRANSACTION_LENGTH_OFFSET + GTID_TIMESTAMP_BYTES * (
         event[_TRANSACTION_LENGTH_OFFSET - 1] >> 7
     )
@@ -331,7 +339,9 @@ def _read_transaction_length(event: bytes, stop: int) -> int:
 
 
 def _classify_query_event(event: bytes, stop: int) -> int:
-    """Return the class of a QUERY event by its statement, or 0 if the event is malformed."""
+    """Return whether a QUERY event's SQL text begins a transaction, ends a transaction or is an
+    ordinary statement, as an `EventClass` value. Return 0 if the event is malformed.
+    """
     if stop <= QUERY_STATUS_VARS_OFFSET:
         return 0
     at = QUERY_STATUS_VARS_OFFSET + 1 + event[QUERY_SCHEMA_LENGTH_OFFSET]

@@ -17,8 +17,8 @@ from kingbus.binlog.transactions import TransactionTracker
 
 
 class StreamState:
-    """The parser's position and state in a source's stream. `BinlogStreamParser` documents the
-    options.
+    """The state that all parsers of one replication stream from the source share: the receive
+    buffer, the current binlog file and position, and the unfinished transaction.
     """
 
     def __init__(
@@ -44,8 +44,8 @@ class StreamState:
         )
 
         self.sequence = 1
-        """The expected sequence number of the source's next packet. It starts at 1, because the
-        dump command had 0.
+        """The MySQL sequence number that the source's next packet must have. It starts at 1,
+        because the relay's COM_BINLOG_DUMP request had number 0.
         """
         self.file = ""
         self.is_mariadb = False
@@ -56,20 +56,26 @@ class StreamState:
         self.expects_description = False
         self.expects_previous_gtids = False
         self.cursor = 0
-        """The position of the next event in the file."""
+        """The position in the source's current binlog file at which the next event is expected to
+        start.
+        """
         self.held_end = FIRST_EVENT_POSITION
-        """The position up to which the relay had already stored the current file. Earlier events
-        are checked, not stored.
+        """The position up to which the relay had already stored the current binlog file before this
+        connection. If the source sends earlier events again, they are verified and discarded.
         """
         self.batched_end = 0
-        """The position in the current binlog file up to which events have been put into batches for
-        the Raft log. Before the first batch it equals `held_end`.
+        """The position in the current binlog file up to which events have been prepared for the
+        Raft log. It starts at the end of the part that the relay had already stored.
         """
         self.large: LargeEvent | None = None
-        """The event of which only some packets have arrived."""
+        """The binlog event of 16 MiB or more whose packets are still arriving; None if there is no
+        such event.
+        """
         self.open_transaction_bytes = 0
         self.incident = ""
-        """`FILE:POSITION` of the end of the last INCIDENT event that was stored."""
+        """The binlog location, as `FILE:POSITION`, at which the last INCIDENT event from the source
+        ends; "" if there was no such event.
+        """
 
     def describe_position(self) -> str:
         """Describe the stream's current file and position, for error messages."""

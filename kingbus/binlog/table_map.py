@@ -1,7 +1,7 @@
-"""Reads TABLE_MAP events, and the packed integers and compressed data of row events.
+"""Decodes TABLE_MAP events, length-encoded integers, and MariaDB's compressed event data.
 
-Layouts: MySQL's `libs/mysql/binlog/event/rows_event.h`, which MariaDB shares. Only what is needed
-to go on reading is checked, because some callers have only the beginning of an event.
+The layouts follow MySQL's `libs/mysql/binlog/event/rows_event.h`, which MariaDB shares. Events are
+not fully validated, because some callers have only the beginning of an event.
 """
 
 import zlib
@@ -13,7 +13,9 @@ from kingbus.binlog.events import TABLE_ID_BYTES
 from kingbus.binlog.header import HEADER_BYTES, BytesLike
 
 ROW_EVENT_BODY_OFFSET: Final = HEADER_BYTES + TABLE_ID_BYTES + 2
-"""Where a TABLE_MAP or row event continues after the table's number and the flags."""
+"""The offset in a TABLE_MAP or row event of the first byte after the event header, the table id and
+the flags.
+"""
 
 DECOMPRESSED_BYTES_MAX: Final = 32 << 20
 """The maximum decompressed size of one compressed MariaDB event that a search, such as `kingbus
@@ -30,11 +32,15 @@ COLUMN_METADATA_BYTES: Final = {
     # ENUM, SET, VAR_STRING and STRING.
     **dict.fromkeys((15, 16, 141, 246, 247, 248, 253, 254), 2),
 }
-"""The size of a column's metadata, by column type. The other types have no metadata."""
+"""The number of metadata bytes that a TABLE_MAP event stores for a column, by MySQL column type
+code. Types that are not listed have no metadata.
+"""
 
 
 class TableMap(NamedTuple):
-    """A TABLE_MAP event up to the metadata of its columns. The numbers are offsets in `event`."""
+    """A partly decoded TABLE_MAP event: the schema, table name and column types, and the offsets of
+    the column types and column metadata within the raw bytes in `event`.
+    """
 
     event: bytes
     schema: bytes
@@ -44,8 +50,8 @@ class TableMap(NamedTuple):
     column_types_offset: int
     column_metadata_offset: int
     metadata_end: int
-    """The offset after the columns' metadata, where the NULL bits and the optional metadata begin.
-    A truncated event may end earlier.
+    """The offset in the TABLE_MAP event at which the column metadata ends and the bitmap of
+    nullable columns begins. If the event is truncated, this offset may lie beyond its end.
     """
 
     @classmethod
@@ -98,11 +104,12 @@ def read_lenenc_int(data: BytesLike, at: int) -> tuple[int, int]:
 def decompress_mariadb_data(
     data: bytes, at: int, *, bytes_max: int, head: int | None = None, strict: bool = False
 ) -> bytes:
-    """Decompress the rows or the statement at `at`, written with MariaDB's `log_bin_compress`.
+    """Decompress the rows or the SQL text that MariaDB compressed with `log_bin_compress`, starting
+    at offset `at` of an event.
 
-    The first byte gives the length of the size that follows. With `head`, only about that many
+    The compressed data begins with its uncompressed size. With `head`, only about the first `head`
     bytes are decompressed. With `strict`, the result must have the announced size. Raises
-    MalformedEventError, also for more than `bytes_max` bytes.
+    MalformedEventError for invalid data, or if the result would exceed `bytes_max`.
     """
     if at >= len(data):
         raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)

@@ -1,8 +1,8 @@
-"""Decodes many tagged GTID events at once with numpy.
+"""Decodes many tagged GTID events (MySQL 8.3 and later) at once with numpy.
 
-They are in MySQL's serialization format, and servers write the same fields in the same order. If
-anything is different, None is returned, and `events.Gtid` decodes the events one by one and finds
-errors.
+This works because servers write the same fields in the same order in every event. If the events
+differ in layout or look invalid, the decoder returns None, and the caller decodes them one by one
+with `events.Gtid`, which reports errors.
 """
 
 from dataclasses import dataclass
@@ -22,8 +22,9 @@ TAG_LENGTH_IN_WORDS: Final = TAG_LENGTH_MAX // 8
 _EVENT_FIELDS_MAX: Final = 32
 """The most fields that are read of one event; current servers write nine."""
 
-# For each possible first byte of a variable-length integer: how many bytes follow it (its trailing
-# 1 bits), and which bits belong to the integer if it fits in eight bytes.
+# These lookup tables are indexed by the first byte of a MySQL variable-length integer. The first
+# table gives the number of further bytes, and the second gives the mask that cuts the integer out
+# of an eight-byte word.
 _VARINT_EXTRA_BYTES: Final = np.array(
     [((~first & (first + 1)).bit_length() - 1) for first in range(256)], dtype=np.int64
 )
@@ -38,7 +39,9 @@ _BYTE_MASKS: Final = np.array([(1 << (8 * count)) - 1 for count in range(9)], dt
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaggedGtids:
-    """The fields of many tagged GTID events, one row per event. Uuids and tags are 64-bit words."""
+    """The decoded fields of many tagged GTID events, as numpy arrays with one row per event. The
+    bytes of each uuid and tag are packed into 64-bit integers for fast comparison.
+    """
 
     uuids: Uint64Array
     tags: Uint64Array
@@ -84,15 +87,19 @@ class _FieldReader:
 def decode_tagged_gtids(
     buffer: ReceiveBuffer, places: IndexArray, stops: IndexArray
 ) -> TaggedGtids | None:
-    """Decode the tagged GTID events at `places`. Return None if they must be decoded one by one.
+    """Decode many tagged GTID events at once. Return None if the events differ in layout or look
+    invalid; the caller must then decode them one by one.
 
-    `stops` are the offsets at which the events end, without their checksums.
+    `places` and `stops` are the buffer offsets at which the events start and end, excluding their
+    checksums.
     """
     reader = _FieldReader(buffer, places + HEADER_BYTES)
     if (reader.read_unsigned_varints() != 1).any():
         return None
     reader.read_unsigned_varints()  # Skip the size of the event body.
-    reader.read_unsigned_varints()  # Skip the id of the last field that readers must understand.
+    # Skip each tagged GTID event's "last non-ignorable field id", which MySQL uses for forward
+    # compatibility.
+    reader.read_unsigned_varints()
     count = len(places)
     uuids, tags = (
         np.zeros((0, 2), dtype=np.uint64),
@@ -125,7 +132,8 @@ def decode_tagged_gtids(
             break
         if (reader.at > stops).any():
             return None
-    # Numbers are signed, with the sign in the lowest bit.
+    # MySQL encodes the GTID's transaction number as a signed integer with the sign in the lowest
+    # bit. Reject negative numbers, and then shift the sign bit out.
     if len(uuids) != count or (numbers & np.uint64(1)).any():
         return None
     numbers = numbers >> np.uint64(1)

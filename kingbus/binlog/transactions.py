@@ -58,7 +58,8 @@ class TransactionTracker:
         self._domains = domains
         self.open: OpenTransaction | None = None
         self._open_start = _TransactionStart(position=0, crc=0)
-        # This is the GTID of the open transaction, if that began in an earlier batch of events.
+        # This holds the GTID of an unfinished transaction that began in an earlier Raft log entry,
+        # so that the GTID can be marked as executed when the transaction ends.
         self._open_run: GtidRange | None = None
         self.has_lengths: bool | None = None
         """Whether the GTID events of the current binlog file contain transaction lengths, as from
@@ -75,9 +76,8 @@ class TransactionTracker:
         self.has_lengths = None
 
     def check_lengths_consistent(self, lengths: IndexArray, *, place: str) -> None:
-        """Check that either all GTID events of a file contain lengths, or none.
-
-        Raises InconsistentTransactionError.
+        """Raise InconsistentTransactionError if some GTID events of the current binlog file have a
+        `transaction_length` and others do not.
         """
         if not len(lengths):
             return
@@ -166,14 +166,17 @@ class TransactionTracker:
     def begin_large_event(
         self, builder: BatchBuilder, code: int, *, position: int, end: int, file: str
     ) -> TransactionBoundaries:
-        """Record the start of a multi-packet event, before its first packet is added to the batch.
+        """Record the start of a binlog event that spans several MySQL packets, and return whether
+        the event starts or ends a transaction. Call this before adding the event's first packet to
+        `builder`.
 
-        Raises the errors of `split`.
+        Raises AnonymousTransactionError and InconsistentTransactionError.
         """
         codes = np.array([code], dtype=np.uint8)
         split = self.split(codes, np.array([end]), _NO_EVENTS, position=position, file=file)
         if len(split.starts):
-            # A large event can start a transaction only in a stream without GTID events.
+            # This multi-packet event starts a transaction, which happens only if the source writes
+            # no GTID events. Record the transaction as anonymous.
             self.open = OpenTransaction(phase=TransactionPhase.BEFORE_STATEMENT)
             self._open_start = _TransactionStart(position=position, crc=0)
             run = GtidRange(uuid=b"", tag="", first=1, last=1)
@@ -183,7 +186,9 @@ class TransactionTracker:
     def end_large_event(
         self, builder: BatchBuilder, split: TransactionBoundaries, *, end: int, crc: int
     ) -> None:
-        """Record that a multi-packet event is complete."""
+        """Record that the last packet of a multi-packet binlog event has arrived, and finish the
+        current transaction if this event ends it.
+        """
         if len(split.starts):
             self._open_start.crc = crc
         if len(split.stops) or split.earlier_transaction_stop >= 0:
@@ -217,11 +222,10 @@ class TransactionTracker:
         return falls
 
     def try_add_to_executed(self, runs: list[GtidRange], *, is_mariadb: bool) -> bool:
-        """Add complete transactions to the executed GTID set, for the fast parser of small
-        transactions.
+        """Add the GTIDs of complete transactions to the executed GTID set, and return True.
 
-        Return False and change nothing if a transaction is repeated or a MariaDB sequence number
-        goes down.
+        Return False and change nothing if a GTID is repeated or a MariaDB sequence number is out of
+        order. The low-latency parser then leaves these transactions to the general parser.
         """
         executed, run, is_alone = self._executed, runs[0], not runs[1:]
         if (

@@ -1,4 +1,4 @@
-"""`kingbus audit`: the audit log."""
+"""Implements `kingbus audit`, which prints the log of administrative actions on the cluster."""
 
 from typing import Annotated
 
@@ -54,8 +54,9 @@ def audit(
 
 
 def _format_result_column(refusal: str) -> str:
-    """Format the RESULT column. A refusal gets the prefix "failed", because a reason such as "n3
-    was removed from the cluster" could be read as a success.
+    """Format the RESULT column of `kingbus audit`: "done", or the reason why the action was
+    refused. A reason gets the prefix "failed", because a text such as "n3 was removed from the
+    cluster" could otherwise be read as a success.
     """
     if not refusal:
         return "done"

@@ -1,4 +1,6 @@
-"""`kingbus backup ...`: the backups for which the archive keeps files."""
+"""Implements `kingbus backup`, which registers database backups with the cluster. The archive then
+keeps the binlog files that are needed to roll each backup forward.
+"""
 
 from pathlib import Path
 from typing import Annotated
@@ -53,8 +55,8 @@ def note(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Register a backup, so that the archive keeps all files needed to roll it forward. A backup
-    with the same name is replaced.
+    """Register a database backup, so that the archive keeps the binlog files needed to roll it
+    forward. A registered backup with the same name is replaced.
     """
     if bool(gtids) == (backup is not None):
         raise UsageError("give one of --gtids and --backup")
@@ -106,7 +108,7 @@ def forget(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Forget a backup, so that the archive keeps no files for it."""
+    """Unregister a database backup, so that the archive no longer keeps binlog files for it."""
     with create_admin_client(admin, token_file) as api:
         _print_backups(api.delete_backups({"name": name}), as_json=as_json)
     report_change(

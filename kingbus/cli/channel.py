@@ -1,4 +1,6 @@
-"""`kingbus channel ...`: several sources in one cluster."""
+"""Defines the `kingbus channel` subcommands. As in MySQL multi-source replication, each channel
+relays the binlog of one source server.
+"""
 
 from typing import Annotated
 
@@ -46,8 +48,8 @@ def add(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Add a channel. Afterwards, run `source set --channel` and, on each node, `server start
-    --channel`.
+    """Add a replication channel for another source. Afterwards, run `source set --channel` and, on
+    each node, `server start --channel`.
     """
     with create_admin_client(admin, token_file) as api:
         show_channels(api.post_channels({"name": name}), as_json=as_json)
@@ -78,7 +80,9 @@ def bind(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Limit a user to one channel. The limit also applies on the default channel's port."""
+    """Limit a user to one replication channel. The user then gets that channel's binlog even when
+    connecting to the default channel's port.
+    """
     with create_admin_client(admin, token_file) as api:
         api.put_channels_users({"user": user, "name": channel})
     print_stdout(
@@ -99,7 +103,9 @@ def remove(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Remove a channel with its source, files, listeners and bound users, on all members."""
+    """Remove a replication channel from all members, with its source settings, binlog files,
+    listeners and the users limited to it.
+    """
     with create_admin_client(admin, token_file) as api:
         api.delete_channels({"name": name, "force": True} if force else {"name": name})
     print_stdout(f"removed channel {name}")

@@ -1,4 +1,6 @@
-"""`kingbus events`: the journal of the cluster."""
+"""Implements `kingbus events`, which prints the cluster's history of notable events, such as leader
+changes and failovers.
+"""
 
 import json
 import time
@@ -39,7 +41,8 @@ def events(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Show what happened: leaders, members, sources, failovers, replicas, purges and warnings.
+    """Show the cluster's recent history: leader, member and source changes, failovers, replicas,
+    purges and warnings.
 
     The newest event comes last.
 
@@ -74,9 +77,11 @@ def _follow_new_events(api: "AdminClient", found: Sequence[JournalData], *, as_j
 
 
 def _fetch_new_events(api: "AdminClient", last: int, problem: str) -> tuple[list[JournalData], str]:
-    """Fetch the events after the id `last`, and return them with an error text or "".
+    """For `kingbus events --follow`, fetch the cluster events with an id above `last`. Return the
+    events and an error text, which is "" on success.
 
-    If the node does not answer, the error is printed unless it equals the previous `problem`.
+    If the node does not answer, the error is printed, unless it equals `problem`, the error of the
+    previous poll.
     """
     from kingbus.admin.api.client import AdminApiError
 

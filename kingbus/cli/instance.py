@@ -1,4 +1,6 @@
-"""`kingbus instance ...`: the database servers and their roles."""
+"""Defines the `kingbus instance` subcommands, which manage the cluster's list of MySQL servers (the
+source and its replicas) for failover.
+"""
 
 from contextlib import suppress
 from http import HTTPStatus
@@ -47,8 +49,8 @@ def list_instances(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """List the recorded servers, including dead servers, and show whether a guard could promote
-    each of them now.
+    """List the database servers known to the cluster, including dead ones, and show whether
+    automatic failover could promote each now.
     """
     with create_admin_client(admin, token_file) as api:
         rows = api.get_instances(channel=channel)
@@ -90,7 +92,9 @@ def set_instance(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Change how guards treat a recorded server. The server itself is not changed."""
+    """Set a database server's failover priority, or let failover guards log in to it. The server
+    itself is not changed.
+    """
     address = str(address_of("HOST:PORT", server))
     if priority is None and not approve:
         raise UsageError("give --priority, --approve or both")
@@ -103,7 +107,8 @@ def set_instance(
                 api.put_instances({"address": address, "priority": priority}, channel=channel)
                 print_stdout(f"{address} has the priority {priority}")
         except AdminApiError as error:
-            # Recognize a member of version 0.4.0, which refuses the `priority` field as unknown.
+            # A node of kingbus 0.4.0 rejects the unknown `priority` field with HTTP 400. Turn that
+            # into advice to upgrade, and re-raise any other error.
             if error.status != HTTPStatus.BAD_REQUEST or "priority" not in str(error):
                 raise
             raise KingbusError(
@@ -121,14 +126,17 @@ def remove(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Remove a server from the cluster's records. Its data and its replication are not changed."""
+    """Remove a database server from the cluster's list of instances. Its data and its replication
+    are not changed.
+    """
     with create_admin_client(admin, token_file) as api:
         rows = api.get_instances(channel=channel, compare=False)
         api.delete_instances({"address": server}, channel=channel)
         for row in rows:
             if row["address"] == server and row["identity"]:
-                # Also forget the server as a replica. The relay refuses that if the server is still
-                # attached or never was, which is harmless.
+                # Also drop the server from the relay's list of replicas, so that no binlog files
+                # are kept for it. Ignore a refusal, which means that the server is still connected
+                # or never was a replica.
                 with suppress(AdminApiError):
                     api.delete_replicas({"uuid": row["identity"]}, channel=channel)
     print_stdout(f"removed {server} from the instances (the cluster's list of database servers)")

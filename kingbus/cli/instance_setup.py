@@ -55,10 +55,11 @@ def add(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Make a server that has the source's data a read-only replica of the relay, and record it.
+    """Make a server that already has the source's data a read-only replica of the relay, and add it
+    to the cluster's list of instances.
 
-    A replica keeps its delay, its filters and its other sources. If the command refuses, the server
-    keeps working as before.
+    An existing replica keeps its replication delay, its filters and its other sources. If the
+    command refuses, the server keeps working as before.
     """
     from kingbus.procedures.adoption.runner import InstanceAddRun
     from kingbus.procedures.readiness.notes import server_warnings
@@ -111,7 +112,8 @@ def seed(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Copy the data to a server, wait for its restart, and make it a replica of the relay.
+    """Copy the data from another database server to this server, wait for its restart, and make it
+    a replica of the relay.
 
     If the command is interrupted, run it again.
     """

@@ -49,8 +49,8 @@ def join(
     hint = "check that the node is running, and that --via is its admin-url"
     credentials = (token_file or found.auth.token_file) if shown is None else None
     keys = [found.cluster_key_file] if found.cluster_key_file is not None else []
-    # With a join token, TLS need not verify the server: the fingerprint in the token authenticates
-    # the cluster.
+    # With a join token, skip TLS certificate verification. The token contains the fingerprint of
+    # the cluster's CA, which authenticates the cluster instead.
     api = create_admin_client(
         via, credentials, hint=hint, key_files=keys, is_public=shown is not None
     )

@@ -1,4 +1,6 @@
-"""`kingbus key ...`: the cluster key."""
+"""Implements `kingbus key rotate`, which replaces the secret that all nodes share (the cluster key)
+for encrypting stored passwords.
+"""
 
 import time
 from typing import TYPE_CHECKING, Annotated
@@ -37,14 +39,17 @@ ForceRotationOption = Annotated[
 
 
 def warn_of_clients(clients: list[str] | None) -> None:
-    """Warn about the clients whose certificates will become invalid at the next rotation."""
+    """After a rotation of the cluster key or CA, print the clients that need a new TLS certificate,
+    because their current certificate becomes invalid at the next rotation.
+    """
     if clients:
         print_stderr(f"before the next rotation, issue new certificates to {', '.join(clients)}")
 
 
 def _wait_for_members(api: "AdminClient", changed: RotatedKeyData, seconds: float) -> list[str]:
-    """Wait up to `seconds` until the former key is no longer valid. Return the members that the
-    rotation still waits for, or an empty list.
+    """After `kingbus key rotate`, wait up to `seconds` until all members have the new cluster key
+    and the old key is retired. Return the names of the members that are still pending, or an empty
+    list.
     """
     from kingbus.admin.api.client import AdminApiError
 
@@ -55,8 +60,8 @@ def _wait_for_members(api: "AdminClient", changed: RotatedKeyData, seconds: floa
         except AdminApiError as error:
             if error.status != 404:
                 raise
-            # A node of version 0.2.0 lacks this API route, so return the members that the rotation
-            # request named.
+            # Nodes of kingbus 0.2.0 cannot report the progress of a key rotation (HTTP 404). Return
+            # the pending members from the reply to the rotation request instead.
             return list(changed["waits_for"])
         if status["former_key_id"] is None:
             return []
@@ -76,7 +81,9 @@ def rotate_key(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Replace the cluster key, and encrypt the secrets in the log with the new key."""
+    """Replace the secret key that all nodes share, and re-encrypt the stored passwords with the new
+    key.
+    """
     seconds = parse_duration_option("--wait", wait)
     with create_admin_client(admin, token_file) as api:
         changed = api.post_cluster_key_rotate({"force": True} if force else None)

@@ -53,8 +53,9 @@ def login(
 ) -> None:
     """Store the admin URL, certificate authority and credentials for later commands.
 
-    An https URL is always verified, by the first of these that exists: --ca, the login, the cluster
-    key, the system's authorities. Later commands send the token only to nodes of the same cluster.
+    An https URL is always verified, with the first available CA: --ca, the CA of a stored login,
+    the CA derived from the cluster key, or the system's CAs. Later commands send the token only to
+    nodes of the same cluster.
     """
     found = load(config) if config is not None else None
     url = (url or (str(found.admin_url) if found is not None else "")).rstrip("/")
@@ -75,11 +76,11 @@ def login(
 
 
 def _trust_by_cluster_key(url: str, config: "Config", fingerprint: str) -> "ClientTls":
-    """Return the TLS settings that verify the node, using the CA derived from this machine's
-    cluster key.
+    """For `kingbus login --config`, return TLS settings that verify the node with the CA derived
+    from the local node's cluster key file.
 
-    The call retries briefly, because a new cluster gets its key, and its nodes their certificates,
-    only a moment after the nodes are ready.
+    Retry for a few seconds, because a newly started cluster creates its key and its nodes'
+    certificates shortly after the nodes report ready.
     """
     from kingbus.admin.api.client import AdminApiError, AdminClient, UntrustedError
     from kingbus.admin.api.client_tls import ClientTls
@@ -102,8 +103,9 @@ def _trust_by_cluster_key(url: str, config: "Config", fingerprint: str) -> "Clie
 
 
 def _establish_trust(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls":
-    """Return the TLS settings that will verify the node from now on, asking the user to confirm an
-    unknown CA. No credentials are sent.
+    """During `kingbus login`, return the TLS settings with which later commands will verify the
+    cluster. If the node's CA is not trusted yet, the user must confirm the CA's fingerprint. No
+    credentials are sent.
     """
     from kingbus.admin.api.client import AdminClient, UntrustedError
 
@@ -133,7 +135,9 @@ def _establish_trust(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls
 
 
 def _former_ca_certificates(reply: AuthorityData) -> list[str]:
-    """Return the cluster's former CA certificates. A node of an earlier version reports none."""
+    """Return the CA certificates that the cluster used before a rotation, from the reply of `GET
+    /authority`. Older kingbus versions report none.
+    """
     return list(reply.get("former", ()))
 
 
@@ -153,16 +157,18 @@ def _trust_cluster_ca(tls: "ClientTls", reply: AuthorityData) -> "ClientTls":
     if not known:
         return tls
     if known.isdisjoint({reply["fingerprint"], *own}):
-        # Other members may still present certificates that the cluster's CA issued.
+        # This node's certificate comes from an external CA. Trust the cluster's built-in CA as
+        # well, because other members may use certificates from the built-in CA.
         return replace(tls, authorities=tls.authorities + reply["certificate"])
     return replace(tls, authorities=reply["certificate"], also_system=False)
 
 
 def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
-    """Return the fingerprint that the user trusts, from --fingerprint or after a prompt.
+    """Return the CA fingerprint that the user has confirmed, either with --fingerprint or at a
+    prompt.
 
-    `found` has the current CA's fingerprint first, followed by those of former CAs. Raises
-    UsageError for any other fingerprint.
+    `found` has the fingerprints that the node presented: its current CA first, then its former CAs.
+    Raises UsageError if --fingerprint matches none of them.
     """
     expected = fingerprint.lower().removeprefix("sha256:").replace(":", "")
     if expected:
@@ -220,10 +226,11 @@ def _verify_and_build_login(url: str, tls: "ClientTls | None", token: str) -> lo
 
 
 def _wait_for_cluster_identity(api: "AdminClient", *, waits: bool) -> ClusterIdentity:
-    """Fetch the cluster's identity, and wait briefly for it if `waits` is set.
+    """Fetch the cluster's random id and CA fingerprint for the stored login. With `waits`, retry
+    briefly, because a new cluster needs a moment to create these values.
 
-    A new cluster has an identity only after a moment, and a login without an identity cannot fall
-    back to other members.
+    Without them, later commands could not verify other members, and so could not fall back to those
+    members.
     """
     deadline = time.monotonic() + (_IDENTITY_WAIT_SECONDS_MAX if waits else 0)
     while not (found := fetch_cluster_identity(api)).fingerprint and time.monotonic() < deadline:

@@ -51,9 +51,10 @@ _COMMAND_MODULES = (
     "backup",
     "storage.commands",
 )
-"""The command modules in `kingbus.cli`, in the order of the reference.
+"""The modules in `kingbus.cli` that implement the subcommands, in the order of the command
+reference in the docs.
 
-The module of `kingbus X` defines `X` or `X_group`.
+The module for `kingbus X` must define either a function `X` or a typer group `X_group`.
 """
 SUBCOMMANDS = {module.partition(".")[0]: f"kingbus.cli.{module}" for module in _COMMAND_MODULES}
 _COMPLETION_ENV_VARIABLE = "_KINGBUS_COMPLETE"
@@ -81,8 +82,8 @@ def _declare_global_options(
 
 @functools.cache
 def command_tree(only: str | None = None) -> Any:
-    """Build the command tree with all subcommands, or with `only` one. The result is cached,
-    because typer inspects every function.
+    """Build the typer command for `kingbus` with all subcommands, or with just the subcommand named
+    `only`. The result is cached, because typer's inspection of the command functions is slow.
     """
     app = typer.Typer(
         name="kingbus",
@@ -103,9 +104,10 @@ def command_tree(only: str | None = None) -> Any:
 
 
 def _build_needed_command_tree(words: list[str]) -> Any:
-    """Build the command tree, with only the subcommand that `words` names if that is enough.
+    """Build the typer command for these command-line arguments. If the first argument is a known
+    subcommand, only that subcommand is imported, for a faster start.
 
-    Help, completion and the suggestions for a mistyped name need the whole tree.
+    Top-level help, shell completion and suggestions for a mistyped name need all subcommands.
     """
     is_named = (
         bool(words) and words[0] in SUBCOMMANDS and _COMPLETION_ENV_VARIABLE not in os.environ
@@ -131,7 +133,8 @@ def invoke(arguments: list[str] | None = None) -> int:
     except (KeyboardInterrupt, typer.Abort):
         return 1
     except BrokenPipeError:
-        # The reader of the output has closed it (`| head`); Python would report that at exit.
+        # The program reading our output has exited, as with `| head`. Redirect stdout to /dev/null,
+        # so that Python does not report another BrokenPipeError when it flushes at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
     except Exception as error:  # noqa: BLE001 - one line instead of a traceback
@@ -147,11 +150,12 @@ def _report_other_error(error: Exception) -> int:
     code = getattr(error, "exit_code", 1)
     if callable(message):
         text = str(message())
-        # Do not repeat the extra argument in the message, because it may be a password.
+        # Replace typer's "unexpected extra argument" message, because it quotes the argument, which
+        # may be a password.
         if text.startswith("Got unexpected extra argument"):
             text = "too many arguments; see --help, and quote a value that has spaces"
-        # A message of several lines is the help of a group that was called without a command, so
-        # print it unchanged.
+        # When a command group is called without a subcommand, typer raises its help text as a
+        # multi-line error. Print that text unchanged.
         if "\n" in text:
             sys.stderr.write(text + "\n")
         else:

@@ -1,4 +1,6 @@
-"""`kingbus member ...`: the members of the cluster."""
+"""Defines the `kingbus member` subcommands, which list, add, replace and remove the nodes of the
+Raft cluster.
+"""
 
 import contextlib
 from collections.abc import Iterator, Sequence
@@ -43,8 +45,8 @@ PeerUrlOption = Annotated[
 
 
 def show_members(members: Sequence[MemberData], *, as_json: bool) -> None:
-    """Print the members as a table or as JSON. The leader and the UP column are known only if the
-    data comes from `/cluster`.
+    """Print the cluster members as a table or as JSON. Which member is the leader, and which
+    members are up, is shown only if `members` came from `GET /cluster`.
     """
     if as_json:
         show_json(members)
@@ -65,8 +67,8 @@ def _print_members_after_change(
     from kingbus.admin.api.client import AdminApiError
 
     if not as_json:
-        # Fetch `/cluster`, so that the table also shows the leader. A node that was just removed
-        # may no longer answer.
+        # Fetch the member list again, because only `GET /cluster` says which member is the leader.
+        # Ignore a failure, because the contacted node may just have been removed.
         with contextlib.suppress(AdminApiError):
             members = api.get_cluster()
     show_members(members, as_json=as_json)
@@ -97,8 +99,9 @@ def add(
 ) -> None:
     """Add a member. Afterwards, start its node with `initial-cluster-state: existing`.
 
-    Until the new member has connected, anyone who presents its id gets the cluster key. So start
-    the node right away, or give it the cluster-key-file. `kingbus join` does both steps at once.
+    Until the new member has connected, anyone who presents its member id is given the cluster's
+    secret key. So start the node right away, or configure it with the cluster-key-file. `kingbus
+    join` adds and starts a node in one step.
     """
     body: AddMember = {"name": name, "peer_url": peer_url, "learner": learner}
     if admin_url is not None:
@@ -124,7 +127,7 @@ def promote(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Make a learner a voter, once it has caught up."""
+    """Give a non-voting member (learner) a vote, once it has caught up with the leader."""
     with create_admin_client(admin, token_file) as api:
         _print_members_after_change(api, api.post_members_promote({"name": name}), as_json=as_json)
     report_change(f"{name} is a voter now", as_json=as_json)
@@ -217,8 +220,9 @@ def _steps_after_replacing(
         )
     elif found is None or not found["isUp"]:
         yield _start_new_member_step(new_name)
-    # A replacement inherits the listener only if it has the same name and the old member was not
-    # removed first.
+    # Tell the operator to start the listener for replicas if the new member may lack one. A
+    # replacement inherits the old member's listener settings only if it has the same name and the
+    # old member was not removed first.
     if found is None:
         yield f"if `kingbus status` shows no listener for {successor}: {START_LISTENER_COMMAND}"
     elif not found["listener"]:

@@ -1,4 +1,6 @@
-"""`kingbus replica ...`: attaches replicas, and forgets those that will not return."""
+"""Implements `kingbus replica sql`, which prints the statements that attach a replica to the relay,
+and `kingbus replica forget`, which stops keeping binlog files for a retired replica.
+"""
 
 import math
 import os
@@ -66,10 +68,11 @@ def sql(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Print the statements that attach a replica to the whole cluster.
+    """Print the SQL statements that make a server replicate from the kingbus cluster.
 
-    A replica with MySQL 8.0.23 or later then follows all changes of the nodes by itself. The
-    statements contain the password in KINGBUS_SERVER_PASSWORD, or else a placeholder.
+    A replica with MySQL 8.0.23 or later then switches between the nodes by itself when nodes fail
+    or change. The statements contain the password in KINGBUS_SERVER_PASSWORD, or else a
+    placeholder.
     """
     seconds = (
         math.ceil(parse_duration_option("--net-timeout", net_timeout)) if net_timeout else None
@@ -104,8 +107,9 @@ def _find_attach_warnings(source: SyncerStatusData) -> Iterator[str]:
     """
     from kingbus.servers.semi_sync import BEFORE_MOVING_REPLICA_ADVICE
 
-    # A former source that crashed still has semi-sync on, so its applier would wait for
-    # acknowledgements.
+    # Warn about former sources that have not been made replicas yet. After a crash, such a server
+    # still has source-side semi-sync on, so its replication applier would wait for acknowledgements
+    # that never come.
     lost = [old["mysql_addr"] for old in source.get("retired", ()) if old.get("awaits_rejoin")]
     if names := ", ".join(filter(None, lost)):
         rejoin = "`kingbus source rejoin HOST:PORT --as USER`"
@@ -134,10 +138,10 @@ def forget(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Forget a replica that will not return, so that no files are kept for it.
+    """Forget a replica that will not return, so that no binlog files are kept for it.
 
-    `kingbus status` shows the replicas that are away. A replica that attaches again is recorded
-    again.
+    `kingbus status` lists disconnected replicas as away. A forgotten replica that connects again is
+    tracked again.
     """
     with create_admin_client(admin, token_file) as api:
         away = [

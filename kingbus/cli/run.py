@@ -136,8 +136,8 @@ def standalone(
     found = config.parse(
         {
             "name": socket.gethostname()[:64] or "kingbus",
-            # Nobody connects to this URL, because the node has no peer listener. It only has to be
-            # valid.
+            # Use a dummy peer URL. A standalone node has no Raft peers and never listens on this
+            # URL, but the configuration requires a valid value.
             "peer-url": daemon.NO_PEER_URL,
             "data-dir": str(data_dir),
             "source": {

@@ -1,5 +1,5 @@
-"""`kingbus status`: prints the verdict and the problems, then the database servers, and then the
-relay cluster.
+"""Implements `kingbus status`, which prints the overall health (OK, DEGRADED or DOWN), any
+problems, the database servers, and the kingbus nodes.
 """
 
 import io
@@ -63,8 +63,9 @@ CLEAR_SCREEN_SEQUENCE = "\x1b[H\x1b[2J"
 
 _HTTP_FORBIDDEN = 403
 _HARMLESS_HTTP_STATUSES = {_HTTP_FORBIDDEN, 404, 405}
-"""The HTTP statuses that do not indicate a fault: the account lacks the right, an older node lacks
-the route, or a channel was just removed.
+"""The HTTP statuses that `kingbus status` does not report as a problem when it fetches optional
+details: 403 if the account lacks the privilege, and 404 or 405 if the node is too old for the
+request or a channel was just removed.
 """
 _CERTIFICATE_COLUMNS = {"use": "USE", "expires": "EXPIRES", "file": "FILE", "problem": "PROBLEM"}
 
@@ -97,8 +98,8 @@ def status(
             if as_json and not isinstance(error, UsageError):
                 _show_failure(admin, error, as_json=True)
             raise
-        # Exit with the code for DOWN. The usual exit code of an error is 1, which monitors would
-        # read as DEGRADED.
+        # With --check, exit with 2 (DOWN) if the status cannot be fetched. The usual exit code for
+        # errors is 1, which monitoring would read as DEGRADED.
         _show_failure(admin, error, as_json=as_json)
         raise typer.Exit(EXIT_CODES[DOWN]) from None
     findings = findings_of(report, admin, token_file)
@@ -121,7 +122,9 @@ def _show_failure(admin: str, error: KingbusError, *, as_json: bool) -> None:
 
 
 def verdict_as_json(verdict: Verdict, findings: Sequence[Finding]) -> dict[str, object]:
-    """Return the JSON keys for the verdict and the problems, which `status` and `doctor` share."""
+    """Return the `verdict` (overall health and its reason) and `problems` fields of the JSON output
+    of `kingbus status` and `kingbus doctor`.
+    """
     return {
         "verdict": {"status": verdict.status, "reason": verdict.reason},
         "problems": [each.to_json_problem() for each in findings],
@@ -143,8 +146,8 @@ def watched(show: Callable[[], None], pause: Callable[[float], None] = time.slee
 
 
 def _print_status_or_error(admin: str, token_file: "Path | None", *, verbose: bool) -> None:
-    """Show the status, or the error if the node is down, so that a watching user sees when the node
-    is back.
+    """Print one refresh of `kingbus status --watch`. If the node does not answer, print DOWN with
+    the error instead of exiting, so that the user sees when the node is back.
 
     Raises AdminApiError if the credentials or the CA are wrong, because waiting cannot help.
     """
@@ -198,8 +201,9 @@ def fetch_report(admin: str, token_file: "Path | None") -> ClusterHealthReport:
 
 
 def _fetch_default_source_status(api: "AdminClient") -> SourceStatus:
-    """Fetch the default channel's source status. An error is returned as an unknown status, because
-    the rest of the report is useful even without a leader.
+    """Fetch the state of replication from the default channel's source. If the request fails, for
+    example because the cluster has no leader, return an unknown status with the error, so that the
+    rest of `kingbus status` can still be shown.
     """
     from kingbus.admin.api.client import AdminApiError
 
@@ -214,7 +218,10 @@ def _fetch_default_source_status(api: "AdminClient") -> SourceStatus:
 
 @contextmanager
 def _record_request_failure(report: ClusterHealthReport, path: str) -> Iterator[None]:
-    """Record a failed request in the report instead of raising."""
+    """Catch an AdminApiError in the `with` block, and store its text in `report["failed"]` under
+    the request's `path`, so that `kingbus status` can continue. Errors that indicate no fault, such
+    as a missing privilege, are ignored.
+    """
     from kingbus.admin.api.client import AdminApiError
 
     try:
@@ -227,8 +234,9 @@ def _record_request_failure(report: ClusterHealthReport, path: str) -> Iterator[
 def findings_of(
     report: ClusterHealthReport, admin: str, token_file: "Path | None", more: Sequence[Finding] = ()
 ) -> list[Finding]:
-    """Return the report's findings plus `more`, adding this command's --admin and --token-file to
-    the commands that they suggest.
+    """Run the health checks on the cluster's status report, and return the problems found plus
+    those in `more`. This command's --admin and --token-file are added to the fix commands that the
+    problems suggest.
     """
     options = {}
     if not isinstance(admin, StoredLoginUrl) and admin != os.environ.get(
@@ -280,8 +288,8 @@ def _print_status_report(
 def _show_first_screen(
     report: ClusterHealthReport, findings: Sequence[Finding], sites: Sequence[ChannelServersSummary]
 ) -> None:
-    """Print the verdict and the problems. For each site (a channel's database servers), also print
-    its summary and its instances.
+    """Print the top part of `kingbus status`: the overall health and the problems, followed by a
+    summary and a table of each replication channel's database servers.
     """
     verdict = derive_cluster_verdict(report["cluster"], findings)
     above, later = first_screen.split_problems_for_screen(verdict, findings, sites)
@@ -303,7 +311,9 @@ def _show_first_screen(
 
 
 def _show_details(report: ClusterHealthReport) -> None:
-    """Show details of the node that answers."""
+    """Print the additional sections of `kingbus status --verbose`: the contacted node's details,
+    member addresses, replication state, channels and certificates.
+    """
     from kingbus.cli.channel import show_channels
     from kingbus.cli.member import show_members
 
@@ -324,8 +334,8 @@ def _show_details(report: ClusterHealthReport) -> None:
 
 
 def _describe_log_storage(at_rest: AtRestData | None) -> str | None:
-    """Describe in one line how log entries are compressed and encrypted, how much space that saves,
-    and how many segments it covers.
+    """Describe in one line how the node's Raft log is compressed and encrypted on disk, how much
+    space that saves, and how many of the log's segment files are affected.
     """
     if at_rest is None:
         return None

@@ -45,14 +45,16 @@ def create(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Print a token with which one node can join: kingbus join --token TOKEN.
+    """Print a one-time token with which a new node can join the cluster: kingbus join --token
+    TOKEN.
 
     At most 64 tokens can be valid and unused at a time.
     """
     seconds = _parse_ttl_seconds(ttl)
     from kingbus.admin.api.token_text import TokenText, hash_of, new_secret
 
-    # The secret is created here, so that it is not sent to an admin API without TLS.
+    # Generate the join token's secret locally and send only its hash, so that the secret is not
+    # exposed if the admin API does not use TLS.
     secret = new_secret()
     body: CreateToken = {"ttl": seconds, "learner": learner, "secret_hash": hash_of(secret)}
     with create_admin_client(admin, token_file) as api:

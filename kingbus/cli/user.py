@@ -1,4 +1,6 @@
-"""`kingbus user ...`: accounts for the API, the command line and the SQL prompt."""
+"""Defines the `kingbus user` subcommands, which manage the accounts for the admin API, the command
+line and the relay's MySQL port.
+"""
 
 import os
 from collections.abc import Iterator
@@ -180,8 +182,9 @@ def change(
 def _set_tables_and_queries(
     body: CreateUser | ChangeUser, tables: list[str] | None, account: str | None, file: Path | None
 ) -> None:
-    """Add --tables and --queries-as to the request body. An empty value is an error, so that an
-    unset shell variable cannot remove a filter.
+    """Add the --tables filter and the --queries-as account to the admin API request that creates or
+    changes a user. An empty value raises UsageError, so that an unset shell variable cannot
+    silently remove a restriction.
     """
     from kingbus.inputs.table_patterns import TablePatterns
 
@@ -215,8 +218,8 @@ def _describe_account(account: NewUserData, to: Path | None) -> str:
 
 
 def _set_host(body: CreateUser | ChangeUser | NameUser, host: str) -> None:
-    """Add `host` to the request body only if it is given, because a node of 0.2.0 refuses the
-    field.
+    """Add the account's `host` to the admin API request only if --host was given, because nodes of
+    kingbus 0.2.0 reject that field.
     """
     if host:
         body["host"] = host
@@ -224,7 +227,8 @@ def _set_host(body: CreateUser | ChangeUser | NameUser, host: str) -> None:
 
 @contextmanager
 def _create_password_output_file(to: Path | None) -> Iterator[tuple[Path, int] | None]:
-    """Create the file of --to before the request, and remove the file if the request fails.
+    """Create the password file named by --to before the account is created or changed, so that a
+    bad path cannot cause a new password to be lost. The file is removed if the `with` block fails.
 
     Yields the file's path and its open descriptor, or None without --to.
     """
@@ -248,7 +252,9 @@ def _deliver_password(
     channel: str,
     as_json: bool,
 ) -> None:
-    """Print the new password, or write it to the file of --to."""
+    """Print an account's newly generated password, or write NAME:PASSWORD to the file named by
+    --to.
+    """
     secret = account["password"]
     if opened is not None:
         to, descriptor = opened

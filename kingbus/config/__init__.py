@@ -1,11 +1,9 @@
-"""The configuration of one node: its keys, how a file is read, and the credentials it names.
+"""Loads and validates the YAML configuration of a kingbus node.
 
-| module | contains |
-|---|---|
-| `model`, `constraints` | the keys, and conditions between them |
-| `loading`, `yaml_file`, `values` | reading a file, and the value of each key |
-| `messages`, `flaws` | problems in words, without secrets |
-| `credentials` | the passwords, tokens and certificates in the files that it names |
+`model` defines the keys, and `constraints` checks the rules that involve several keys. `loading`,
+`yaml_file` and `values` parse the file and its values. `messages` and `flaws` produce error
+messages that never reveal secrets. `credentials` reads the password, token and certificate files
+that the configuration names.
 """
 
 from kingbus.config.loading import load, parse, parse_text

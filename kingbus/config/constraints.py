@@ -14,7 +14,10 @@ from kingbus.inputs.units import format_duration, format_size
 
 
 def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], ConfigProblem]]:
-    """Yield each conflict between keys, together with the top-level keys that are involved."""
+    """Yield a problem for each violated rule that involves several configuration keys, such as an
+    `election-timeout` that is too short for the `heartbeat-interval`. Each problem is paired with
+    the top-level keys involved.
+    """
     if config.election_timeout < 5 * config.heartbeat_interval - 1e-9:
         yield (
             ("election-timeout", "heartbeat-interval"),
@@ -26,8 +29,8 @@ def find_key_conflicts(config: Config) -> Iterator[tuple[tuple[str, ...], Config
                 invalid_value=format_duration(config.election_timeout),
             ),
         )
-    # Check only the minimum segment size if none is configured, because the default size shrinks to
-    # fit `reserve-data-size`.
+    # `reserve-data-size` must hold two Raft log files of `segment-size`. If `segment-size` is not
+    # configured, check against its minimum, because the default shrinks to fit.
     segment = (
         config.segment_size if "segment_size" in config.model_fields_set else SEGMENT_BYTES_MIN
     )

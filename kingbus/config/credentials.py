@@ -1,8 +1,8 @@
-"""Reads the passwords, tokens and certificates that a configuration names, from files and
-environment.
+"""Reads the passwords, tokens and certificates that a node's configuration refers to, from files
+and environment variables.
 
-Both `config check` and a start read them here; `kingbus.security.secrets` reads the cluster key.
-This module must not depend on what any of them is for.
+Both `kingbus config check` and a starting node use this module, while `kingbus.security.secrets`
+reads the cluster key. This module must not depend on how the credentials are used.
 """
 
 import os
@@ -43,7 +43,9 @@ SECRET_KEY_VARIABLE = "KINGBUS_ARCHIVE_SECRET_KEY"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChannelCredentials:
-    """The credentials of a named channel; its passwords come from files only."""
+    """The passwords of an additional (named) replication channel, for its source and for its
+    replicas. Unlike the default channel's passwords, these cannot come from environment variables.
+    """
 
     source_password: Secret | None = None
     server_password: Secret | None = None
@@ -64,20 +66,28 @@ class Credentials:
     server_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
     """The certificate and key that the listeners present to replicas."""
     server_clients: ReloadedFiles[CaCertificateBundle] | None = field(default=None, repr=False)
-    """The authorities that sign the certificates of replicas and tools."""
+    """The CA certificates that verify the client certificates of replicas and other MySQL clients
+    (`tls.server.ca`).
+    """
     admin_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
     """The certificate and key that the admin API presents to its clients."""
     admin_clients: ReloadedFiles[CaCertificateBundle] | None = field(default=None, repr=False)
-    """The authorities that sign the certificates of admin API clients, if clients need one."""
+    """The CA certificates that verify the client certificates of admin API clients
+    (`tls.admin.client-ca`); None if that key is not set.
+    """
     peer_pair: ReloadedFiles[CertificatePair] | None = field(default=None, repr=False)
     """The certificate and key that this node presents to other members."""
     peer_authorities: ReloadedFiles[CaCertificateBundle] | None = field(default=None, repr=False)
-    """The authorities that sign the certificates of other members."""
+    """The CA certificates that verify the TLS certificates of the other cluster members
+    (`tls.peer.ca`).
+    """
     channels: Mapping[str, "ChannelCredentials"] = field(default_factory=dict)
     password_warnings: tuple[str, ...] = ()
 
     def warnings(self) -> Iterator[str]:
-        """Yield warnings about passwords and certificates that are readable but may be refused."""
+        """Yield warnings about configured credentials that could be loaded but will probably not
+        work, such as a password in quotes or a CA file that holds no CA certificate.
+        """
         yield from self.password_warnings
         for files in (self.admin_clients, self.peer_authorities):
             if files is not None and not files.value.can_sign:
@@ -100,9 +110,10 @@ class Credentials:
 def read_credentials(
     config: Config, environment: Mapping[str, str]
 ) -> tuple[Credentials, list[ConfigProblem]]:
-    """Read all credentials, and return them with every problem found.
+    """Read all passwords, tokens and certificates that the configuration refers to, and return them
+    with a list of the problems found.
 
-    Only a source's password may be empty.
+    The password for logging in to a source may be empty, but the password for replicas may not.
     """
     problems: list[ConfigProblem] = []
     warnings: list[str] = []
@@ -207,7 +218,9 @@ def read_credentials(
 
 
 def read_archive_keys(path: Path) -> ClusterSecret:
-    """Read an archive's encryption keys from a file like the cluster key's. Raises SecretError."""
+    """Read the binlog archive's encryption keys from `path`, which has the same format as the
+    cluster key file. Raises SecretError.
+    """
     return ClusterSecret.load(path, "archive key")
 
 
@@ -240,7 +253,9 @@ def _password_warning(secret: str) -> str:
 def _listener_password_problems(
     key: str, password: Secret | None, origin: object
 ) -> Iterator[ConfigProblem]:
-    """Yield the reason why a listener would refuse to store this password, if there is one."""
+    """Yield a configuration problem if the password with which replicas log in
+    (`server.password-file`) is empty or otherwise not acceptable.
+    """
     if password is None:
         return
     if not password:
@@ -253,10 +268,11 @@ def _listener_password_problems(
 
 
 def stored_cluster_key_problems(config: Config) -> Iterator[ConfigProblem]:
-    """Yield a problem if the cluster key in data-dir is unusable.
+    """Yield a problem if the file in data-dir that holds the cluster's shared secret key exists but
+    cannot be loaded.
 
-    Without the key the node has no certificate, so the other members would not even send it the key
-    again.
+    The node cannot recover from that by itself: without the key it has no TLS certificate, so the
+    other members would refuse to send it the key again.
     """
     path = config.data_dir / KEY_FILE
     if config.cluster_key_file is not None or not os.path.lexists(path):
@@ -273,9 +289,11 @@ def stored_cluster_key_problems(config: Config) -> Iterator[ConfigProblem]:
 def _archive_key_problems(
     files: tuple[Path | None, Path | None], found: tuple[Secret | None, Secret | None]
 ) -> Iterator[ConfigProblem]:
-    """Yield a problem unless the S3 access key and secret key are both given or both absent.
+    """Yield a problem if only one of the S3 access key and secret key is configured, or if either
+    is empty.
 
-    Without both keys, the machine's role is used. Unreadable files are reported elsewhere.
+    Configuring neither is valid, because the machine's IAM role is then used. Unreadable files are
+    reported elsewhere.
     """
     if found == (None, None) and files == (None, None):
         return
@@ -292,7 +310,9 @@ def _archive_key_problems(
 
 
 def secret_problems(config: Config, environment: Mapping[str, str]) -> list[ConfigProblem]:
-    """Return the problems with all secrets that a start would read, including the cluster key."""
+    """Try to load every password, token, certificate and key that a starting node would load, and
+    return the problems found.
+    """
     credentials, problems = read_credentials(config, environment)
     now = datetime.now(UTC)
     problems += stored_cluster_key_problems(config)
@@ -313,7 +333,10 @@ def _load_certificate_pair(
     *,
     host: str = "",
 ) -> ReloadedFiles[CertificatePair] | None:
-    """Load a section's certificate and key, if it names any. They must be valid for `host`."""
+    """Load the certificate and private key that a TLS section of the configuration names, or return
+    None if it names none. If the files are unusable, or the certificate is not valid for `host`,
+    add the error to `problems` and return None.
+    """
     if tls.cert is None or tls.key is None:
         return None
     cert, private = tls.cert, tls.key
@@ -382,7 +405,10 @@ def _expiry_problems(credentials: Credentials, now: datetime) -> Iterator[Config
 
 
 def _source_tls_problems(config: Config, now: datetime) -> Iterator[ConfigProblem]:
-    """Check the certificate files for sources, which are otherwise read only when connecting."""
+    """Yield problems with the CA and client certificate files for TLS connections to source
+    servers. A running node reads these files only when it connects, so errors would otherwise show
+    up late.
+    """
     sections = [("source", config.source)] if config.source is not None else []
     sections += [
         (f"channels.{number}.source", channel.source)

@@ -30,7 +30,9 @@ _REQUIRED_KEY_PLACEHOLDERS: Mapping[str, object] = {
 
 
 ExtraConfigCheck = Callable[[Config], Iterable[ConfigProblem]]
-"""A function that finds further problems in a configuration, such as `secret_problems`."""
+"""A callback that runs additional checks on a parsed configuration and returns their problems, such
+as unreadable password files.
+"""
 
 
 def parse(

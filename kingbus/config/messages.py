@@ -53,9 +53,10 @@ def strip_value_from_key(key: str) -> str:
 
 
 def _unknown_key_problem(section: list[str], name: str, *, has_value: bool) -> ConfigProblem:
-    """Build the problem for an unknown key, with a suggestion if a similar key exists.
+    """Build the error for an unknown configuration key, suggesting a similar valid key if there is
+    one.
 
-    The value is never shown, because a password may stand under any name.
+    The key's value is never included, because it could be a password under a misspelled key.
     """
     prefix = "".join(f"{part}." for part in section if not part.isdigit())
     all_keys = list(keys())

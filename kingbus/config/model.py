@@ -61,11 +61,13 @@ SEGMENT_BYTES_DEFAULT = 256 << 20
 # This is the smallest allowed `segment-size`, the size of one file of the Raft log. With smaller
 # files, nearly every log entry would need a file of its own.
 SEGMENT_BYTES_MIN = 1 << 20
-# Log segment files are limited to this size, because a purge frees only whole segments.
+# This is the largest allowed `segment-size`, the size of one Raft log file. Purging frees disk
+# space only in whole files, so they must not be too large.
 SEGMENT_BYTES_MAX = 4 << 30
 RESERVE_BYTES_MAX = 1 << 50
-"""The largest value of `reserve-data-size`, which exceeds any real log. The limit catches a value
-that was meant in bytes, since a number without a unit is in GB.
+"""The upper limit for `reserve-data-size`, the disk budget of the Raft log. No real disk is this
+large; the limit catches a user who wrote a number of bytes, although a number without a unit means
+GB.
 """
 RETAINED_FILES_SETTING_MAX = 1_000_000
 # The default is the fastest zstd level, because higher levels save little with binary logs.
@@ -80,8 +82,8 @@ class _Model(BaseModel):
         frozen=True,
         arbitrary_types_allowed=True,
         alias_generator=lambda field: field.replace("_", "-"),
-        # Do not build a validator for each section, because a section is only validated as part of
-        # a `Config`.
+        # Tell pydantic not to build a separate validator for each configuration section's class,
+        # because sections are only ever validated as part of `Config`.
         defer_build=True,
     )
 
@@ -134,10 +136,12 @@ class TlsOptions(_Model):
 
 
 class PeerTlsOptions(_Model):
-    """The section `tls.peer`: TLS between members, which by default issue their own certificates.
+    """The configuration section `tls.peer`: TLS between cluster members. By default, members use
+    certificates from the cluster's built-in CA.
 
-    `cert` and `key` (PEM) are a certificate that is shown to members that have such files too. `ca`
-    has the authorities that this member trusts besides the cluster's own.
+    `cert` and `key` are PEM files with a custom certificate, which is presented to members that
+    also have custom certificates. `ca` is a PEM file with CAs to trust in addition to the built-in
+    CA.
     """
 
     mode: Literal["disabled", "preferred", "required"] = "preferred"
@@ -331,8 +335,8 @@ class ArchiveSection(_Model):
     @model_validator(mode="before")
     @classmethod
     def _with_empty_encrypt(cls, data: object) -> object:
-        """Treat an empty `encrypt:` as a section that lacks its key file, not as "no
-        encryption".
+        """Turn an `archive.encrypt:` key without a value into an empty section. Validation then
+        reports the missing `key-file`, instead of silently leaving the archive unencrypted.
         """
         if isinstance(data, dict) and data.get("encrypt", {}) is None:
             return data | {"encrypt": {}}
@@ -426,7 +430,8 @@ class Config(_Model):
 
     @property
     def admin_listen_address(self) -> Address:
-        """The address where the admin API listens. Without authentication, that is only
+        """The address on which the admin API listens: normally that of `admin-url`. If no
+        authentication is configured and `auth.insecure` is not set, the API listens only on
         loopback.
         """
         address = self.admin_url.address
@@ -446,10 +451,11 @@ class Config(_Model):
         return (each.text for each in self.problems())
 
     def problems(self, *, is_protected: bool = False) -> Iterator[Problem]:
-        """Yield a problem for each setting that is valid but probably not intended.
+        """Yield a `kingbus status` warning for each setting that is valid but probably not
+        intended, such as disabled TLS between members.
 
-        `is_protected` says that the cluster requires credentials, whatever this node has
-        configured.
+        `is_protected` means that the admin API requires credentials cluster-wide, even if this
+        node's own configuration does not.
         """
         protect = "set auth.token-file or auth.accounts"
         restart = "then restart the members one at a time"
@@ -486,7 +492,9 @@ class Config(_Model):
 
 
 def keys(model: type[BaseModel] = Config, prefix: str = "") -> Iterator[str]:
-    """Yield every key with its section, such as `source.user`, to check the documentation."""
+    """Yield the dotted name of every configuration key and section, such as `source.user`. The
+    names are used to suggest corrections for typos and to check the documentation.
+    """
     for name, field in model.model_fields.items():
         key = prefix + (field.alias or name)
         yield key

@@ -1,4 +1,6 @@
-"""Reads the value of one configuration key. Each function raises ValueError with the reason."""
+"""Parsers for the values of individual configuration keys, such as durations, sizes and addresses.
+Each parser raises ValueError with a message for the user.
+"""
 
 import re
 from collections.abc import Callable
@@ -89,7 +91,9 @@ def read_duration_or_off(value: object) -> float | None:
 
 
 def read_batch_interval(value: object) -> float:
-    """Read `batch-interval` in seconds. `off` gives 0, and any other number needs a unit."""
+    """Parse the `batch-interval` setting into seconds. `off` and 0 return 0; any other value needs
+    a unit and must be at most 100ms.
+    """
     if is_off(value) or not parse_duration(value):
         return 0.0
     seconds = read_duration_with_unit(value)
@@ -138,7 +142,9 @@ def read_source_address(value: object, *, any_host: bool = False) -> Address:
 
 
 def read_advertised_address(value: object) -> Address | None:
-    """Read an advertised `HOST:PORT`. `HOST` alone gets port 0, which means the listener's port."""
+    """Parse the address that a node advertises to replicas, given as `HOST:PORT` or `HOST`. A
+    missing port is returned as 0, which stands for the port on which the node listens.
+    """
     if value is None or value == "":
         return None
     text = read_text(value).strip()
@@ -228,7 +234,9 @@ def read_addresses(value: object) -> tuple[Address, ...]:
 
 
 def read_initial_cluster(value: object) -> MemberNamesAndUrls:
-    """Read pairs of name and URLs from `name=url,name=url`, a list, or a section `name: url`."""
+    """Parse the `initial-cluster` setting into (member name, peer URLs) pairs. The value may be the
+    text `name=url,name=url`, a YAML list, or a YAML mapping from name to URL.
+    """
     if value in ("", []):
         return ()
     parts = [each for part in _flatten_member_entries(value) for each in parse_list(part)]
@@ -265,7 +273,10 @@ def read_log_level(value: object) -> str:
 
 
 def read_start_from(value: object) -> str:
-    """Read `start-from`: `earliest` or `now` in any case, or a GTID set or file name unchanged."""
+    """Parse the `start-from` setting, which says where replication from the source begins. The
+    keywords `earliest` and `now` are lowercased; a GTID set or binlog file name is returned
+    unchanged.
+    """
     text = read_text(value)
     return text.lower() if text.lower() in {"earliest", "now"} else text
 

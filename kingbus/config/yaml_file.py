@@ -1,8 +1,8 @@
-"""Reads a YAML document into mappings, lists and text.
+"""Parses the YAML configuration file into dicts, lists and strings.
 
-Scalars stay text, and the key's own parser reads them. YAML 1.1 would guess instead: 64 for `0100`,
-8.1 for `8.10`, false for `no`. Messages name the line and never quote it, since it may have a
-password.
+Scalars are kept as strings for each key's own parser, because YAML 1.1 would guess wrongly: 64 for
+`0100`, 8.1 for `8.10`, false for `no`. Error messages give the line number but never quote the
+line, which may contain a password.
 """
 
 import re

@@ -15,10 +15,11 @@ from kingbus.state.command import MIN_VERSION_FOR_ADVERTISED_ADDRESS
 
 
 class MemberAttributePublisher:
-    """Keeps this member's attributes in the Raft log up to date.
+    """Publishes this member's attributes, such as its kingbus version and addresses, in the Raft
+    log whenever they change.
 
-    `fixed` holds the attributes that do not change while the node runs. `store` replicates
-    attributes and returns once this node has applied them.
+    `fixed` holds the attributes that cannot change while the node runs. The callback `store`
+    proposes the attributes, and returns once this node has applied them.
     """
 
     def __init__(

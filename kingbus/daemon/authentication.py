@@ -1,8 +1,8 @@
-"""Tracks which credentials the cluster requires for requests to the admin API.
+"""Tracks which credentials the cluster requires for admin API requests.
 
-The Raft log holds that decision; see `state.authentication`. A member's log is behind after a
-start, a join or a snapshot. The member then asks its peers, and uses their answer until it has
-applied as many entries as the peer that answered.
+That setting is stored in the Raft log (see `state.authentication`), so a member's copy may be
+outdated after a start, a join or a snapshot. The member then asks its peers, and uses a peer's
+answer until it has applied as much of the Raft log as that peer.
 """
 
 import json
@@ -87,8 +87,11 @@ class ClusterAuthentication:
         self._has_met_older = False
 
     def load(self, credentials: Credentials, *, cluster_id: int) -> None:
-        """Compute the verifiers (salted hashes) of this member's tokens. This call blocks."""
-        # Use a fixed salt, so that a restart computes the same hashes and adds no Raft log entry.
+        """Compute salted hashes of this member's admin API tokens, to be published in the Raft log
+        so that other members can verify the tokens. Blocks.
+        """
+        # Derive the salt from the cluster id instead of randomly. The token hashes then stay the
+        # same after a restart, and need not be written to the Raft log again.
         salt = b"kingbus token %x" % cluster_id
         for token, only_reads in ((credentials.token, False), (credentials.read_token, True)):
             if token is not None:
@@ -116,10 +119,11 @@ class ClusterAuthentication:
         return build_auth_announcement(self._id, self._configured, state.members, present)
 
     def latest_required_credentials(self) -> tuple[int, Authentication]:
-        """Return a Raft log index, and the credentials that the admin API requires as of that
-        index.
+        """Return the newest known setting of which credentials the admin API requires, with the
+        Raft index at which that setting was read.
 
-        A peer's answer is used if that peer has applied more of the log than this member.
+        The setting comes from this member's own state, or from a peer that has applied more of the
+        Raft log.
         """
         if self._heard[0] > self._view.applied():
             return self._heard
@@ -155,7 +159,9 @@ class ClusterAuthentication:
                 yield Problem(code="auth-mixed", text=text)
 
     async def answer_peer_auth_query(self, caller: int, body: bytes) -> bytes:
-        """Answer a peer that asks which credentials the cluster requires."""
+        """Answer another member's RPC that asks which credentials the cluster's admin API requires.
+        The reply includes the Raft index on which the answer is based.
+        """
         del caller, body
         index, required = self.latest_required_credentials()
         answer = {
@@ -166,7 +172,9 @@ class ClusterAuthentication:
         return json.dumps(answer | {"cluster": packed(required)}).encode()
 
     async def run(self) -> None:
-        """Poll the peers whenever this member's log may be outdated. Runs until cancelled."""
+        """Ask the other members periodically which credentials the admin API requires, whenever
+        this member's own Raft log may be too outdated to tell. Runs until cancelled.
+        """
         next_probe, was_required = trio.current_time(), False
         while True:
             # Skip the slow HTTP probe of older-version members in the first polling round, because

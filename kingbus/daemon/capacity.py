@@ -42,8 +42,8 @@ class StorageCapacity:
         )
 
     def describe_disk_fault(self) -> str:
-        """Return the reason why the disk accepts no writes, or an empty string if it accepts
-        them.
+        """Return a message if the node's disk is full or a write to it has stalled, and an empty
+        string if the disk is healthy.
         """
         return self._room.reason or warn_if_disk_stalls(self._node.running_write_seconds)
 

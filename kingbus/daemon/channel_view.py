@@ -48,11 +48,15 @@ class AllChannelsView:
     # --- listeners and their replicas -----------------------------------------------------------
 
     def listeners(self) -> list[BinlogServer]:
-        """Return the binlog servers of all channels."""
+        """Return each replication channel's `BinlogServer`, which accepts the connections of that
+        channel's replicas.
+        """
         return [each.server for each in self.list_channels()]
 
     def listeners_by_number(self) -> dict[int, BinlogServer]:
-        """Return the binlog servers of all channels, by channel number."""
+        """Return each replication channel's `BinlogServer`, which accepts the connections of
+        replicas, keyed by the channel's number.
+        """
         return {each.number: each.server for each in self.list_channels()}
 
     def advertised_addresses(self) -> list[Advertised]:
@@ -107,7 +111,10 @@ class AllChannelsView:
             await channel.source.stored.reencrypt_password()
 
     async def apply_reloaded_passwords(self, credentials: Credentials) -> list[str]:
-        """Apply reloaded passwords, and return a warning for each password that is not used."""
+        """After the password files were reloaded, write each channel's changed passwords to the
+        Raft log. Return a warning for each configured password that still differs from the password
+        in use.
+        """
         unused: list[str] = []
         for channel in self.list_channels():
             channel.set_configured_passwords(credentials)

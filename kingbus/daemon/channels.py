@@ -1,15 +1,9 @@
-"""The channels of a node, and what the failure of one means.
+"""Starts and stops the replication channels of a node.
 
-This module manages the lifetime of channels: the default channel always exists, and the others
-exist as long as they are in the log. A failure in a named channel restarts the tasks of that
-channel only; a failure in the default channel ends the process. This module must not depend on what
-a channel consists of.
-
-    channels.run
-     |- channel.run               one for each channel
-         |- server.run            its listener on this node; a task for each replica
-         |- receiver.run          pulls while this node leads
-         '- reconcile             listener as stored, source as configured
+The default channel always exists, while named channels are started and stopped as they are added to
+and removed from the Raft log. If a named channel crashes, only that channel's tasks are restarted;
+if the default channel crashes, the process ends. This module must not depend on what a channel
+consists of.
 """
 
 from collections.abc import Callable, Mapping

@@ -9,7 +9,9 @@ from kingbus.state.relay_state import RelayState
 
 
 class ClusterView:
-    """Read-only queries about the cluster. Each is a method, so it can be passed as a callback."""
+    """Provides read-only access to the cluster's membership, leadership and replicated state. All
+    queries are methods, so that other components can take them as callbacks.
+    """
 
     def __init__(self, node: RaftDriver, relays: RelayStateMachine) -> None:
         self._node = node
@@ -30,7 +32,9 @@ class ClusterView:
         return self._relays.applied_index
 
     def changed(self) -> trio.Event:
-        """Return an event that is set when the next configuration change is applied."""
+        """Return a trio event that is set the next time the replicated configuration or the Raft
+        leadership changes.
+        """
         return self._relays.changed
 
     def cluster(self) -> Cluster:
@@ -38,7 +42,7 @@ class ClusterView:
         return self._node.cluster
 
     def leads(self) -> bool:
-        """Return whether this member is the leader and can propose entries."""
+        """Return whether this member is the Raft leader and is ready to propose log entries."""
         return self._node.leadership.is_ready
 
     def is_behind(self) -> bool:
@@ -48,8 +52,8 @@ class ClusterView:
         return self._node.status().is_installing
 
     def knows_member_versions(self) -> bool:
-        """Return whether this node knows the version of every running member. Without a leader, the
-        answer is False.
+        """Return whether every running cluster member has published its kingbus version in the Raft
+        log. Return False while there is no leader.
         """
         status = self._node.status()
         up = {status.leader_id, *status.up}
@@ -82,7 +86,9 @@ class ClusterView:
         return frozenset(self._node.status().up - {self._node.member_id})
 
     def has_heard(self, member_id: int) -> bool:
-        """Return whether `member_id` is this member, or a peer from which a message has arrived."""
+        """Return whether this node has received any network message from the cluster member
+        `member_id`. The node's own id always counts as heard.
+        """
         return member_id == self._node.member_id or self._node.peers.was_heard(member_id)
 
     def has_published_attributes(self, member_id: int) -> bool:

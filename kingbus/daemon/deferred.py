@@ -1,4 +1,6 @@
-"""A reference to an object that is built later, for objects that need each other."""
+"""Provides a late-bound reference, which breaks circular dependencies between a node's components
+during construction.
+"""
 
 from typing import Generic, TypeVar
 
@@ -17,6 +19,8 @@ class LateBoundReference(Generic[_T]):
         self._value = value
 
     def __call__(self) -> _T:
-        """Return the bound object. Constructors must not call this, as it may not be bound yet."""
+        """Return the object that was passed to `bind`. Do not call this while the node's components
+        are still being constructed, because `bind` may not have run yet.
+        """
         assert self._value is not None, "used before it was built"
         return self._value

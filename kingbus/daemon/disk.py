@@ -1,9 +1,10 @@
-"""Measures how much of the reserve (`reserve-data-size`) a node's log and index use.
+"""Measures how much of the configured disk budget (`reserve-data-size`) a node's Raft log and
+RocksDB index use.
 
-The index is charged either a fixed minimum, so that the log never has to shrink all at once, or its
-recent peak size. RocksDB regularly rewrites its tables and then stores them twice, so the current
-size says little about the next moment. This module must not depend on the decisions that are made
-from these numbers.
+The index is counted with its recent peak size instead of its current size, because RocksDB
+compactions temporarily store tables twice. It is counted with at least a fixed minimum, so that its
+growth never forces a sudden large purge of the log. This module must not depend on the decisions
+that are made from these numbers.
 """
 
 from collections.abc import Callable
@@ -102,7 +103,9 @@ class NodeDisk:
         return replace(usage, temporary_bytes=passing) if passing else usage
 
     def used_and_reserved_bytes(self) -> int:
-        """Return the disk space that the log and the index use or have reserved."""
+        """Return the number of bytes that the Raft log's files occupy on disk, plus the bytes set
+        aside for the RocksDB index.
+        """
         usage = self.usage()
         return (usage.allocated_disk_bytes if usage.sizes else 0) + usage.index_bytes
 
@@ -124,7 +127,9 @@ class NodeDisk:
         try:
             taken = await self._runner(self._database.disk_bytes)
         except OSError:
-            return  # Ignore a disk error here, because the next write to the log reports it.
+            # Skip this measurement of the index's size. A real disk problem will be reported by the
+            # next write to the Raft log.
+            return
         # While this member catches up with the leader, use the index's current size instead of its
         # peak size. The burst of writes causes a peak that normal operation never reaches.
         self._most = max(

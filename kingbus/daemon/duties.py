@@ -1,7 +1,7 @@
-"""Checks which voters are fit to lead: an undamaged log, disk space and access to each source.
+"""Checks whether this node and the other voting members could serve as Raft leader, which requires
+an uncorrupted log, free disk space and a connection to each source server.
 
-This module collects the observations from this node and the other voters. `node.fitness` decides
-from them whether the leadership should move.
+This module only collects the results; `node.fitness` decides whether to transfer the leadership.
 """
 
 import json

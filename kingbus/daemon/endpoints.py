@@ -50,7 +50,10 @@ class HttpEndpoints:
         self.admin_url = self._bound_admin_url()
 
     def _bound_admin_url(self) -> str:
-        """Return the admin API's URL: the configured URL, unless the socket is bound elsewhere."""
+        """Return the URL at which the admin API really listens. That is the configured `admin-url`,
+        unless the socket was bound to another address or port, as when the API is restricted to
+        loopback.
+        """
         config, bound = self._options.config, bound_address(self._sockets.admin)
         as_configured = config.admin_listen_address == config.admin_url.address
         if as_configured and bound.port == config.admin_url.address.port:
@@ -106,7 +109,8 @@ class HttpEndpoints:
                 serve_http, app, sockets.admin, self._stop, limiter, self._build_port_tls_settings()
             )
             limiter = ConnectionLimiter("metrics", limits.metrics)
-            # On loopback nobody can eavesdrop, and scrapers there need no certificates.
+            # Also allow plain HTTP for metrics if their port is on loopback, where nobody can
+            # eavesdrop, so that a local Prometheus needs no certificates.
             tls = self._build_port_tls_settings(plain=bound_address(sockets.metrics).is_loopback)
             await nursery.start(serve_http, prometheus, sockets.metrics, self._stop, limiter, tls)
             task_status.started()

@@ -1,9 +1,8 @@
-"""Decides whether this member's copy of the user accounts is recent enough to check a login.
+"""Decides whether this member's copy of the user accounts is recent enough to check a MySQL login.
 
-The accounts are outdated while the member is new, replays its own log, or knows that it is far
-behind. A member that merely has no leader knows of nothing newer, and uses the accounts that it
-has. A member that lacks much of the log records that in a file, so that a restart without a leader
-does not bring old accounts back.
+The accounts may be outdated while the member is new, is replaying its Raft log, or is far behind
+the leader. A member that merely has no leader uses the accounts that it has. A member that is far
+behind records that fact in a file, so that it does not accept old passwords after a restart either.
 """
 
 from collections.abc import Callable
@@ -64,7 +63,9 @@ class AccountFreshness:
         self._needed = self._noted
 
     async def wait(self) -> bool:
-        """Wait briefly for the accounts to be up to date, and return whether they are."""
+        """Before a MySQL login is checked, wait briefly for this member to apply the Raft entries
+        that it has missed. Return False if its user accounts may still be outdated.
+        """
         deadline = trio.current_time() + LOGIN_WAIT_SECONDS_MAX
         while (is_outdated := self._are_accounts_outdated()) or self._is_starting():
             if trio.current_time() >= deadline:

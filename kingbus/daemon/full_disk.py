@@ -1,9 +1,10 @@
-"""Handles a full disk: the node reports the problem and waits for free space.
+"""Handles a full disk: the node reports the problem, waits for free space, and then continues by
+itself.
 
-Three things can need space: the log's next segment, a write to the log, and the database once it
-has used up its ballast file. While any of them waits, the receiver is paused and a leader transfers
-leadership. Applied data is still served. Once there is space, everything continues by itself. This
-module must not depend on what fills the disk.
+The disk counts as full if the Raft log cannot be written or cannot start a new file, or if the
+database has used up its emergency space (the ballast file). Meanwhile the node stops pulling from
+the source, and a leader transfers its leadership, but stored binlogs are still served. This module
+must not depend on what fills the disk.
 """
 
 from collections.abc import Callable
@@ -44,7 +45,9 @@ class DiskSpaceMonitor:
 
     @property
     def reason(self) -> str:
-        """A sentence that says what is waiting for disk space, or an empty string if nothing is."""
+        """A status message that says which of the node's writes is blocked by a full disk, or an
+        empty string if the disk is not full.
+        """
         if trio.current_time() < self._waiting_until:
             return (
                 "the disk is full and a write to the Raft log waits for free space: "
@@ -69,16 +72,22 @@ class DiskSpaceMonitor:
 
     @property
     def has_space_for_state(self) -> bool:
-        """Whether the disk has enough space to write the applied state to the database."""
+        """Whether the disk has enough free space to apply committed Raft entries to the node's
+        database.
+        """
         return self._ballast.is_held
 
     async def for_state(self) -> None:
-        """Wait until the disk has enough free space to write the applied state to the database."""
+        """Wait until the disk has enough free space to apply committed Raft entries to the node's
+        database.
+        """
         while not self.has_space_for_state:
             await self._ballast_checked.wait()
 
     async def run(self, node: RaftDriver, changed: Callable[[], None]) -> None:
-        """Check for space until cancelled; call `changed` when `reason` appears or disappears."""
+        """Check periodically whether a full disk has free space again, until cancelled. Call
+        `changed` whenever the disk becomes full or stops being full.
+        """
         while True:
             if not self._ballast.is_held:
                 await self._retry_ballast()
@@ -99,8 +108,8 @@ class DiskSpaceMonitor:
         self._ballast_checked.notify()
 
     def _report_disk_state(self) -> bool:
-        """Log and export the disk's state, and return whether it changed between full and not
-        full.
+        """Update the disk-full metric. If the disk has become full or has stopped being full since
+        the last call, log that and return True.
         """
         reason = self.reason
         metrics.STORAGE_DISK_FULL.set(bool(reason))

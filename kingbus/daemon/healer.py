@@ -1,6 +1,7 @@
-"""Repairs damage that readers find in this node's log, with entries fetched from other members.
+"""Repairs corruption in this node's Raft log while the node runs, using entries fetched from other
+members.
 
-This module decides when a repair is tried. `storage.live_repair` performs the repair.
+This module schedules the repair attempts, and `storage.live_repair` rewrites the files.
 """
 
 import time
@@ -76,7 +77,10 @@ class LogSegmentRepairer:
         self._work = trio.Event()
 
     async def run(self) -> None:
-        """Wait for reports of damage and repair the segments, until cancelled."""
+        """Repair each Raft log file in which a reader has found corruption, retrying failed repairs
+        later. Also check the headers and footers of all log files periodically. Runs until
+        cancelled.
+        """
         damages, token = self._store.damages, trio.lowlevel.current_trio_token()
         damages.wake = partial(token.run_sync_soon, self._wake)
         retries: dict[SegmentDamage, _RepairRetry] = {}

@@ -1,8 +1,10 @@
-"""Gives a new cluster the random number from which its server ids and UUIDs are derived.
+"""Generates the random number from which a new cluster derives the `server_id` and `server_uuid`
+that it shows to MySQL servers.
 
-The cluster id is not suitable: it is computed from `initial-cluster`, so it is the same wherever
-one manifest is deployed. The first leader draws the number before it announces the cluster key. If
-a log has the key but no number, the ids continue to be derived from the cluster id.
+The cluster id is not unique enough, because it is computed from `initial-cluster`, so two
+deployments of the same configuration share it. The first leader writes the random number to the
+Raft log before it creates the cluster key. An older cluster that has a key but no such number keeps
+using the cluster id.
 """
 
 import secrets

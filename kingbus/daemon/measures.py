@@ -1,7 +1,7 @@
-"""Measures this member's machine for `kingbus doctor`: disk space, write latency and open files.
+"""Measures free disk space, Raft log write latency and the number of open files on this node, for
+`kingbus doctor`.
 
-This module sets the time window in which writes to the log are timed. It must not judge which
-values are a problem.
+This module only collects the values, and must not decide whether they are a problem.
 """
 
 import os
@@ -34,7 +34,9 @@ LATENCY_QUANTILE: Final = 0.99
 
 
 class MachineResourceSampler:
-    """Samples this machine's disk and open files in `run`. `directory` is the data directory."""
+    """Periodically measures free disk space, Raft log write latency and the number of open files,
+    for `kingbus doctor`. `directory` is the node's data directory.
+    """
 
     def __init__(
         self,
@@ -68,7 +70,9 @@ class MachineResourceSampler:
             await trio.sleep(POLL_SECONDS)
 
     def latest_measurements(self) -> MeasuresData:
-        """Return the results of the latest measurement."""
+        """Return this node's latest resource measurements for `kingbus doctor`, such as open files,
+        free disk space and write latency.
+        """
         reach = self._purger.estimate_retention_seconds()
         return MeasuresData(
             open_files=self._open_files,

@@ -1,10 +1,10 @@
-"""Checks that a voter which starts with an empty directory is new to the cluster.
+"""Checks that a Raft voter that starts with an empty data directory is really new, and has not lost
+its data.
 
-A voter that lost its directory has forgotten its votes and must not vote again. If no peer could
-reveal that at the start, the log reveals it: this member writes nothing about itself until the
-check has passed, so any entry about the member is from an earlier life. The member may also have
-lost the cluster key with its directory, and then receives no log. In that case it asks the other
-members. The directory is marked until the check has passed, so a restart does not skip the check.
+A voter that lost its data has forgotten its votes, so letting it vote again would be unsafe. The
+member writes nothing about itself to the Raft log until the check has passed, so any entry about
+the member proves an earlier run. If the member lacks the cluster key and so receives no log, it
+asks the other members instead. A marker file ensures that a restart does not skip the check.
 """
 
 from collections.abc import Callable
@@ -64,10 +64,12 @@ class NewVoterCheck:
         self.has_passed = prepared.path != "start" and not self._mark.exists()
 
     async def run(self) -> None:
-        """Stop a voter that has lost its data directory, because it has forgotten its Raft votes.
+        """Check that this voter, which started with an empty data directory, has not run in the
+        cluster before.
 
-        Wait until all committed entries are applied, and raise BootstrapError if they show that
-        this voter has run before.
+        Wait until all committed Raft entries are applied, and raise BootstrapError if they mention
+        this voter. The voter has then lost its data and forgotten its votes, so it must not
+        continue.
         """
         if self.has_passed:
             return

@@ -24,7 +24,9 @@ class ProblemSource(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeProblems:
-    """Collects the problems of all components. A component that is not configured is None."""
+    """Collects the problems that this node's components report, for `kingbus status`. The optional
+    components `webhook` and `archiving` are None if they are not configured.
+    """
 
     opened_node: OpenedNode
     cluster_view: ClusterView

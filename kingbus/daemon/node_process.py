@@ -57,7 +57,8 @@ from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
-# A graceful stop may take this long, which leaves a margin within the documented 10 seconds.
+# A graceful shutdown may take this many seconds before the remaining tasks are cancelled. That
+# leaves a margin, because the documentation promises that a node stops within 10 seconds.
 STOP_SECONDS_MAX = 8.0
 HANDOVER_SECONDS_MAX = 3.0
 
@@ -107,11 +108,16 @@ class NodeProcess:
         await self._runner(load, self._options.credentials)
 
     def close(self) -> None:
-        """Stop the node's writer thread. Call this before closing the log. Blocks."""
+        """Stop the thread that writes the Raft log, and wait for it to end. Call this before
+        closing the log's files.
+        """
         self._parts.consensus.writer.close()
 
     def options_for_reopening(self) -> NodeOptions:
-        """Return the options with which to reopen this node, including reloaded passwords."""
+        """Return the options for restarting this node inside the same process, as happens after its
+        data files are replaced. The options include any reloaded passwords, and omit the arguments
+        of `kingbus join`.
+        """
         credentials = self._parts.control.reloading.latest or self._options.credentials
         return replace(self._options, credentials=credentials, join_arguments=None)
 
@@ -193,9 +199,11 @@ class NodeProcess:
         return removed
 
     def _side_tasks(self) -> dict[str, Callable[[], Awaitable[None]]]:
-        """Return, by name, the background tasks that commits do not depend on.
+        """Return, by name, the node's non-critical background tasks, such as log compaction and
+        archiving. Replication does not depend on them, so a failed task is restarted instead of
+        ending the node.
 
-        Each task must be able to start again after any error.
+        Each task must therefore be safe to start again after any error.
         """
         retention, control = self._parts.retention, self._parts.control
         tasks: dict[str, Callable[[], Awaitable[None]]] = {

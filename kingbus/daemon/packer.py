@@ -60,8 +60,8 @@ class SegmentPacker:
         self._hurried.set()
 
     async def run(self) -> None:
-        """Rewrite closed log segments in their compact (packed) form whenever there are any, until
-        cancelled.
+        """Compact each completed segment file of the Raft log as soon as it is eligible, to save
+        disk space. Runs until cancelled.
         """
         try:
             while True:

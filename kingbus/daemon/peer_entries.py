@@ -26,7 +26,8 @@ REPLIES_PER_FETCH_MAX: Final = 65
 # A peer's request for Raft entries has three fields: the first index, the index after the last, and
 # the byte offset at which to resume a long answer.
 _REQUEST_STRUCT = struct.Struct("<QQQ")
-# Each entry's header holds its term, index, type, data length and checksum.
+# In a reply to a peer, each Raft entry is preceded by this header: term, index, entry type, data
+# length and CRC32.
 _ENTRY_HEADER_STRUCT = struct.Struct("<QQBII")
 
 

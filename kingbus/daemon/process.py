@@ -40,8 +40,9 @@ from kingbus.threads import BlockingCallRunner
 _log = log.get_logger("daemon")
 
 REMOVED_EXIT_STATUS = 3
-"""The exit status of a removed member under systemd, which tells systemd not to restart it. Without
-systemd the status is 1, on which scripts rely.
+"""The exit status under systemd of a node that was removed from the cluster; it tells systemd not
+to restart the node. Outside systemd the node exits with 1 instead, because existing scripts expect
+that.
 """
 
 
@@ -51,8 +52,8 @@ def main(options: NodeOptions) -> int:
         raise StartRefusedError(
             "kingbus does not run under python -O, because its safety checks are assertions"
         )
-    # Imported modules are never freed, so exclude them from garbage collection. `__main__` imported
-    # them with the collector off.
+    # Exclude the objects of imported modules from garbage collection, because they are never freed.
+    # Then enable the collector, which `__main__` had disabled to speed up the imports.
     gc.freeze()
     gc.enable()
     config = options.config
@@ -101,7 +102,9 @@ async def _run(options: NodeOptions, stop: ShutdownRequest) -> None:
 
 
 def _raise_open_files_limit() -> None:
-    """Raise the limit of open files, and log if it still restricts the number of replicas."""
+    """Raise the process's limit on open file descriptors. Log a message if the limit is still too
+    low for the maximum number of replica connections.
+    """
     limit = raise_open_files_limit()
     replicas = PortConnectionLimits.from_open_files_limit(limit).replicas.total
     if replicas < REPLICA_CONNECTIONS_MAX:
@@ -126,7 +129,10 @@ async def _open_and_run_node(
     runner: BlockingCallRunner,
     reopening: NodeReopenController,
 ) -> NodeOptions:
-    """Open the node, run it and close it. Return the options with which to reopen it."""
+    """Open the node's data directory, run the node until it stops, and close the directory. Return
+    the options for the next run, in case the node restarts inside this process to replace its data
+    files.
+    """
     with ExitStack() as stack:
         with sockets.duplicates() as lent:
             with stop.new_startup_cancel_scope() as starting:
@@ -134,8 +140,8 @@ async def _open_and_run_node(
                     if reopening.was_ready:
                         nursery.start_soon(notify_service_manager, stop.requested)
                     if reopening.wanted.is_set():
-                        # Unfreeze the garbage collector's objects, so that those of the closed node
-                        # can be freed.
+                        # The node is restarting inside this process. Undo `gc.freeze()`, so that
+                        # the objects of the previous run can be garbage collected.
                         gc.unfreeze()
                         gc.collect()
                         await runner(reopening.replace_data_files)

@@ -1,8 +1,9 @@
-"""Keeps point-in-time recoveries as long as they are needed.
+"""Expires point-in-time recoveries that are no longer used.
 
-`expires` of a recovery is a lease. The node to which the restored server is connected renews it:
-for days while the server still lacks transactions, for an hour once it has everything. The leader
-removes expired recoveries. Every node closes the connections of a removed recovery.
+A recovery is a temporary replication account with an expiry time. While a restored server is
+connected, its node extends that time: by days if the server still lacks transactions, or by an hour
+once it has them all. The leader removes expired recoveries, and every node then closes their
+connections.
 """
 
 import time
@@ -30,9 +31,10 @@ _log = log.get_logger("daemon")
 
 
 class RecoveryLeases:
-    """Renews and expires the leases of point-in-time recoveries.
+    """Extends the expiry time of point-in-time recoveries that a restored server is still using,
+    and removes the recoveries that have expired.
 
-    `channels` returns the channels of this node.
+    The callback `channels` returns this node's replication channels.
     """
 
     def __init__(

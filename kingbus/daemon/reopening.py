@@ -1,7 +1,7 @@
-"""Decides when a process closes and reopens its node, and replaces the files in between.
+"""Restarts the node inside the running process, and replaces its data files in between.
 
-A node is reopened to install a downloaded copy, or to replace a damaged database. Both are limited
-in number, so that a bad disk cannot keep a node reopening for ever.
+This is done to install data files downloaded from a peer, or to replace a corrupt index database.
+The number of such restarts is limited, so that a bad disk cannot cause an endless loop.
 """
 
 from collections import deque
@@ -85,8 +85,8 @@ class PeerCopyAttempts:
         self.was_log_trimmed = True
 
     def count_failed_install(self) -> None:
-        """Record a failed attempt to install a copy of a peer's files, or to trim the log for that
-        copy.
+        """Count a failed attempt to install the data files downloaded from a peer, or to free disk
+        space for that download.
         """
         self.failure_count += 1
 
@@ -112,7 +112,9 @@ class NodeReopenController:
         self._damaged_at: deque[float] = deque(maxlen=DATABASE_REPLACEMENTS_MAX)
 
     def record_database_damage(self, opened: OpenedNode) -> None:
-        """Record whether the node that was just opened found its database damaged."""
+        """After the node's data directory was opened, remember any corruption that was found in the
+        index database, so that `kingbus status` can report it until the member has caught up again.
+        """
         self._keeps_damage = opened.uses_damaged_database
         if opened.bootstrap_result.path == "restart":
             self.damage = opened.database_damage or self.damage

@@ -52,8 +52,8 @@ class CatchUpThrottle:
         ):
             return False
         if store.segment_sizes()[1][-1] + size < store.segment_bytes:
-            # Do not wait, because the bytes fit into the active segment file, which is already
-            # allocated.
+            # Let the Raft log write proceed, because the bytes fit into the current log file, whose
+            # disk space is already allocated.
             return False
         cannot_apply = node.gate.is_copying or bool(store.corruption_message)
         if (cannot_apply or node.known_commit <= store.last_index()) and store.has_room(size):
@@ -67,8 +67,9 @@ class CatchUpThrottle:
         return node.unapplied_entry_count > 0 or node.is_to_be_cut
 
     async def run(self) -> None:
-        """Keep the disk accounting and the segment packer informed of whether this member is
-        catching up with the leader. Runs until cancelled.
+        """Detect when this member starts and finishes catching up with the Raft leader, and tell
+        the disk space accounting and the log compactor, which behave differently during a catch-up.
+        Runs until cancelled.
         """
         node, packer = self._node, self._packer
         while True:

@@ -1,7 +1,8 @@
-"""Keeps the table of known replicas in a file, so that it survives a restart of all members.
+"""Saves the list of known replicas and the binlog files that they still need to a file, so that
+those binlog files are not purged after all members restart.
 
-The file is only a hint: newer information from other members wins, and a node can start without the
-file.
+The file is optional: newer information from other members overrides it, and a node can start
+without it.
 """
 
 import json
@@ -68,8 +69,8 @@ class KnownReplicasFile:
         try:
             stored = json.loads(path.read_bytes())
             if stored["cluster_id"] != self._cluster_id:
-                # Ignore the file of another cluster, because its Raft indexes refer to a different
-                # log.
+                # Ignore a file that was written by another cluster, because the replica positions
+                # in it are indexes into that cluster's Raft log.
                 return []
             passed = max(0.0, self._clock() - stored["time"])
             needs = decode_needs(stored["replicas"])
@@ -85,7 +86,9 @@ class KnownReplicasFile:
         return [_with_added_age(each, passed) for each in needs]
 
     async def run(self, table: Callable[[], Sequence[ReplicaRetentionNeed]]) -> None:
-        """Write the table of replicas to its file whenever it has changed, until cancelled."""
+        """Periodically save the known replicas and their binlog positions, which the callback
+        `table` returns, to disk if they have changed. Runs until cancelled.
+        """
         while True:
             await trio.sleep(
                 REPLICA_CHECK_SECONDS * (1 + len(self._written) // REPLICAS_PER_CHECK_INTERVAL)
@@ -93,7 +96,9 @@ class KnownReplicasFile:
             await self.save_if_changed(table())
 
     async def save_if_changed(self, needs: Sequence[ReplicaRetentionNeed]) -> None:
-        """Write the table of replicas to its file if it has changed. A failure is only logged."""
+        """Save the known replicas and their binlog positions (`needs`) to disk, unless they are
+        unchanged since the last save. A write error is only logged.
+        """
         now = self._clock()
         content = [
             (

@@ -1,7 +1,7 @@
-"""Supervises side tasks, the background tasks that commits do not depend on.
+"""Supervises the node's non-critical background tasks, such as archiving and log compaction.
 
-A failed side task is reported as a problem and restarted. This module also decides which errors are
-so serious that they end the node.
+A failed task is reported in `kingbus status` and restarted. This module also decides which errors
+are so serious that they must end the node instead.
 """
 
 import traceback
@@ -48,10 +48,10 @@ copy, so a failure leaves the original files intact.
 
 
 def is_fatal(error: BaseException) -> bool:
-    """Return whether `error` means that the node can no longer trust its log, state or key.
+    """Return whether an error in a background task must end the node, because the Raft log, the
+    replicated state or the cluster key may be corrupt.
 
-    A failed assertion is fatal if it comes from the code of the log or the state, whichever task
-    called that code.
+    A failed assertion is fatal if its traceback passes through the Raft, storage or state modules.
     """
     if isinstance(error, BaseExceptionGroup):
         return any(is_fatal(each) for each in error.exceptions)
@@ -70,8 +70,8 @@ class _Failure:
 
 
 class BackgroundTaskSupervisor:
-    """Runs the background tasks that commits do not depend on, restarts them after a failure, and
-    reports each failure under the task's name.
+    """Runs non-critical background tasks, such as archiving, and restarts them with a backoff when
+    they fail. Each failure is reported in `kingbus status` under the task's name.
     """
 
     def __init__(self) -> None:
@@ -80,8 +80,8 @@ class BackgroundTaskSupervisor:
     async def run(
         self, name: str, task: Callable[[], Awaitable[None]], stop: trio.Event | None = None
     ) -> None:
-        """Run `task`, and restart it after each failure until `stop` is set. Raises fatal
-        errors.
+        """Run a background task until it returns or `stop` is set, and restart it with a backoff
+        after each failure. An error that suggests corrupt data (see `is_fatal`) is raised instead.
         """
         stop = stop if stop is not None else trio.Event()
         while not stop.is_set():
@@ -95,7 +95,10 @@ class BackgroundTaskSupervisor:
 
     @contextmanager
     def catch_task_failure(self, name: str) -> Iterator[None]:
-        """Catch an error in the block and report it as a problem, unless the error is fatal."""
+        """Catch an exception in the `with` block, and record it as a failure of the background task
+        `name` for `kingbus status`. An error that suggests corrupt data (see `is_fatal`) is raised
+        instead.
+        """
         try:
             yield
         except Exception as error:  # noqa: BLE001 - as above

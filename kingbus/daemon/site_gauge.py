@@ -31,9 +31,11 @@ UNKNOWN_ANSWER_TEXT: Final = "unknown"
 def export_status_summary_metrics(
     report: ClusterHealthReport, findings: Sequence[Finding], now: float
 ) -> None:
-    """Export the summary lines of `kingbus status` as the metric `kingbus_site_answer`.
+    """Export the summary lines of `kingbus status` (primary, commit safety, failover candidate and
+    guards) as the Prometheus metric `kingbus_site_answer`.
 
-    All series are replaced, so that none remains for a former primary or a removed channel.
+    All existing series are cleared first, so that no series remains for a former primary or a
+    removed channel.
     """
     answers = compute_status_answers(report, findings, now)
     metrics.STATUS_SUMMARY_SEVERITY.clear()
@@ -44,9 +46,12 @@ def export_status_summary_metrics(
 def compute_status_answers(
     report: ClusterHealthReport, findings: Sequence[Finding], now: float
 ) -> Mapping[tuple[str, StatusQuestion], tuple[str, int]]:
-    """Return a short text and a metric value for each summary line of `kingbus status`.
+    """Return a short label and a severity value for each summary line of `kingbus status`, for
+    export as a metric.
 
-    The keys are the channel's name and the line's topic: primary, commits, successor or guards.
+    The keys are (channel name, topic). The topics are "primary" (which server is the source),
+    "commits" (whether commits are safe), "successor" (which server would take over) and "guards"
+    (whether automatic failover is running).
     """
     sources = {"": report["source"], **report["named_sources"]}
     answers = {

@@ -44,7 +44,9 @@ async def notify_service_manager(stopping: trio.Event) -> None:
 
 
 def _watchdog_timeout_seconds() -> float:
-    """Return how long the service manager waits for a report before it restarts the node."""
+    """Return systemd's watchdog timeout (`WATCHDOG_USEC`) in seconds, or infinity if no watchdog is
+    set for this process.
+    """
     period, own = os.environ.get("WATCHDOG_USEC", ""), str(os.getpid())
     is_meant = os.environ.get("WATCHDOG_PID", own) == own
     return int(period) / 1e6 if is_meant and period.isdecimal() and int(period) else math.inf

@@ -1,9 +1,10 @@
-"""Decides whether a restored cluster replaces a lost cluster, or is only a trial.
+"""Decides whether a cluster restored from a binlog archive replaces the lost original cluster, or
+is only a test copy (a "trial") that may run beside the original.
 
-A cluster that goes on writing the archive from which it was restored is the successor. A cluster
-with another archive, or none, is a trial and may run beside the original. The decision is made at
-the first start, because the configuration may change after the restore. From then on the log stores
-the decision (`SourceConfig.trial`).
+The cluster is a replacement if it is configured to write to the archive from which it was restored.
+With another archive, or none, it is a trial. The decision is made at the first start, because the
+configuration may change after the restore, and is then stored in the Raft log
+(`SourceConfig.trial`).
 """
 
 from pathlib import Path
@@ -20,7 +21,9 @@ TRIAL_WARNING_TEXT: Final = (
 
 
 def normalize_archive_location(archive: ArchiveSection | None) -> str:
-    """Return an archive's location in a normalized form, or "" if there is no archive."""
+    """Return the S3 URL or absolute directory of the binlog archive in a canonical form, so that
+    two locations can be compared. Return "" if no archive is configured.
+    """
     if archive is None:
         return ""
     if archive.is_s3:
@@ -44,10 +47,11 @@ def record_restore_origin(data_dir: Path, archive: ArchiveSection | None) -> Non
 
 
 def starts_as_trial_restore(data_dir: Path, archive: ArchiveSection | None) -> bool:
-    """Return whether a restored data directory starts as a test copy (a trial) instead of replacing
-    the original cluster. Blocks.
+    """Return whether a data directory that was restored from a binlog archive starts as a test
+    copy, instead of replacing the original cluster. Does blocking file I/O.
 
-    It is a trial if `archive` is not the archive from which the directory was restored.
+    The directory is a test copy if the configured `archive` differs from the archive that it was
+    restored from.
     """
     path = data_dir / RESTORED_FILE
     if path.exists() and path.read_text().strip() == normalize_archive_location(archive):

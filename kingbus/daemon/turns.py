@@ -1,7 +1,7 @@
-"""Measures how long each iteration of the event loop takes.
+"""Measures how long each iteration of the trio event loop takes, for Prometheus metrics.
 
-An iteration runs every task that was ready when it began. Heartbeats and elections wait for its
-end, so the longest iteration bounds their delay.
+An iteration runs every task that was ready when the iteration began. Raft heartbeats and elections
+cannot run in the meantime, so the longest iteration shows how much they can be delayed.
 """
 
 import time
@@ -12,7 +12,9 @@ import trio
 from kingbus import metrics
 
 RECORDED_ITERATION_SECONDS_MIN = 0.005
-"""Shorter iterations of the event loop delay nothing, and are left out of the histogram."""
+"""Event loop iterations shorter than this many seconds are harmless, and are left out of the
+Prometheus histogram of iteration times.
+"""
 
 
 class LoopLatencyWatch(trio.abc.Instrument):

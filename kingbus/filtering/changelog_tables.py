@@ -1,11 +1,12 @@
-"""Adds gh-ost's changelog table to the tables that a filtered replica gets.
+"""Lets a replica that receives only some tables (`--tables`) also receive the changelog table of
+gh-ost, the online schema change tool.
 
-While gh-ost alters the table `T`, it writes heartbeats to `_T_ghc`, and reads a replica's lag from
-that table on the replica. The table holds times and gh-ost's progress, but no row of any table.
+While gh-ost alters a table `T`, it writes heartbeats to `_T_ghc`, and reads that table on a replica
+to measure lag. The table holds only times and progress, so it reveals no application data.
 
-Only replicas get it. A connector has no use for ten heartbeats a second, and the server of a
-partial recovery lacks the table if its backup was made during the migration. Nobody gets the
-checkpoints in `_T_ghk`, which gh-ost reads only at the source.
+Only replicas get this table. Change-data-capture clients do not need ten heartbeats a second, and a
+server that is recovering selected tables lacks the table if its backup was made during the
+migration. The checkpoint table `_T_ghk` is never sent, because gh-ost reads it only at the source.
 """
 
 import re
@@ -17,7 +18,9 @@ _GHOST_CHANGELOG_PATTERN: Final = re.compile(r"_(.+)_ghc", re.DOTALL)
 
 
 class PatternsWithGhostChangelogs(TablePatterns):
-    """Table patterns that also match gh-ost's changelog table of each table that they name."""
+    """Table name patterns that, for each matching table `T`, also match `_T_ghc`, the changelog
+    table that gh-ost creates while it alters `T`.
+    """
 
     __slots__ = ()
 
@@ -28,7 +31,8 @@ class PatternsWithGhostChangelogs(TablePatterns):
         if super().matches(db, table):
             return True
         changelog = _GHOST_CHANGELOG_PATTERN.fullmatch(table)
-        # Never add a changelog table that the user's patterns explicitly exclude.
+        # Do not match a gh-ost changelog table (`_T_ghc`) that a `!` pattern in the user's
+        # `--tables` list explicitly excludes.
         if changelog is None or self.is_blocked_by_exclusion(db, table):
             return False
         return super().matches(db, changelog[1]) and not is_schema_change_copy(changelog[1])

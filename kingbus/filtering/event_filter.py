@@ -1,8 +1,9 @@
-"""Applies the table filter's rules to one event after another. Events have no checksum here.
+"""Filters binlog events one at a time for a user who may see only some tables (`--tables`). The
+events arrive here without their checksums.
 
-An event is held back while a later event decides whether it is sent: a GTID and variables wait for
-their statement, table maps wait for the first rows that are kept, and those rows wait for the end
-of their statement.
+Some events are buffered until a later event decides whether they are sent. GTID and variable events
+wait for their statement, TABLE_MAP events wait for the first allowed row event, and allowed row
+events wait for the end of their statement.
 """
 
 from typing import Final
@@ -52,7 +53,9 @@ _XA_START: Final = b"XA START"
 _XID_BYTES: Final = 8
 
 _HeldEvent = tuple[bytes, int]
-"""An event that the filter holds back, together with the binlog position of its end."""
+"""A binlog event that the table filter has buffered until it knows whether to send the event, as
+(event bytes, binlog position of the event's end).
+"""
 
 
 class TriggerHistoryNeededError(Exception):
@@ -65,7 +68,11 @@ class TriggerHistoryNeededError(Exception):
 
 
 def is_table_allowed(patterns: TablePatterns, table_map: BytesLike) -> bool:
-    """Return whether the user may see the table of a TABLE_MAP event. Raises UnfilterableError."""
+    """Return whether the table named in a TABLE_MAP event matches `patterns`, the tables that a
+    restricted user may replicate.
+
+    Raises TableListMustChangeError if the table's name differs from a pattern only in letter case.
+    """
     database, table = map(_decode_name, read_schema_and_table(table_map)[:2])
     if patterns.matches(database, table):
         return True
@@ -102,12 +109,13 @@ class EventFilter:
         and dropped everything after that.
         """
         self.emptied: dict[bytes, bool] = {}
-        """For each prepared XA transaction, by XID, whether the filter removed all its changes and
-        sent it as an ordinary empty transaction.
+        """Maps the XID of each prepared XA transaction to whether the table filter removed all its
+        changes. Such a transaction was sent as a plain empty transaction, so its XA COMMIT must be
+        replaced too.
         """
         self._begin_end = 0
-        # The events of an XA transaction are held here from XA START on, until a row event passes
-        # the filter.
+        # This buffers an XA transaction's events from XA START until a row event for an allowed
+        # table appears. Without such a row event, a plain empty transaction is sent instead.
         self._xa: list[_HeldEvent] | None = None
         self._xid = b""
         self._gtid: _HeldEvent | None = None
@@ -126,7 +134,9 @@ class EventFilter:
 
     @property
     def is_between_statements(self) -> bool:
-        """Whether the filter is between two statements, and holds back no event."""
+        """Whether the table filter has finished the previous SQL statement, and has no buffered
+        binlog event that still waits for a decision.
+        """
         return not (self._gtid or self._held_bytes or self._xa)
 
     @property
@@ -148,11 +158,11 @@ class EventFilter:
             self._savepoints = SavepointRenamer()
 
     def begin_compressed_payload(self, start: int, end: int) -> None:
-        """Record that the following events are decompressed from the TRANSACTION_PAYLOAD event
-        between the binlog positions `start` and `end`.
+        """Prepare to filter the events inside a compressed transaction, whose TRANSACTION_PAYLOAD
+        event spans the binlog positions `start` to `end`.
 
-        Raises FilterRequiresGtidsError if the replica tracks its position by adding up event
-        lengths.
+        Raises FilterRequiresGtidsError if the replica computes its binlog position by adding up
+        event lengths, because decompression changes those lengths.
         """
         if self._out.pads:
             raise FilterRequiresGtidsError("it is compressed")
@@ -200,8 +210,9 @@ class EventFilter:
     def _add(self, event: BytesLike, end: int, size: int = 0) -> None:
         log_pos = None
         if self._payload is not None:
-            # Give the decompressed events a position inside the compressed event, so that a client
-            # that resumes there gets the whole transaction again.
+            # Give each decompressed event a `log_pos` that lies inside the original
+            # TRANSACTION_PAYLOAD event. A client that resumes from that position then gets the
+            # whole transaction again.
             first_end = self._payload.start + len(event) + self._out.crc_bytes
             log_pos = self._payload_log_pos = self._payload_log_pos or min(first_end, end - 1)
             self._out.has_grown = True
@@ -436,7 +447,9 @@ def _with_statement_end(rows: BytesLike) -> bytearray:
 
 
 def _event_with_header_of(event: BytesLike, type_: int, body: bytes) -> bytearray:
-    """Build an event of another type and body, with the time, server id and position of `event`."""
+    """Build a binlog event of type `type_` with `body`, copying the timestamp, server id and log
+    position from the header of `event`.
+    """
     head = bytearray(event[: HEADER_BYTES - 2]) + SUPPRESS_USE_FLAG_BYTES
     head[EVENT_TYPE_OFFSET] = type_
     return head + body

@@ -1,5 +1,5 @@
-"""Classifies binlog event types by how the table filter handles them. An event of an unlisted type
-ends the dump.
+"""Sorts binlog event types into the categories that the per-user table filter (`--tables`) handles
+alike. An event of an unlisted type stops the replica's binlog stream with an error.
 """
 
 from typing import Final
@@ -20,8 +20,8 @@ _EVENT_NAMES_BY_KIND: Final = {
     ROWS: " ".join(
         each.name for each in EventType if each in ROW_EVENT_TYPES or "ROWS_COMPRESSED" in each.name
     ),
-    # Drop these events, because a statement's text can quote any table even if it changes only the
-    # user's tables.
+    # Never send these event types to a user who may see only some tables. Events such as ROWS_QUERY
+    # contain the original SQL text, which can reveal data of other tables.
     DROPPED: "ROWS_QUERY ANNOTATE_ROWS BEGIN_LOAD_QUERY APPEND_BLOCK DELETE_FILE IGNORABLE"
     " TRANSACTION_CONTEXT VIEW_CHANGE",
     FILE: "FORMAT_DESCRIPTION PREVIOUS_GTIDS ROTATE STOP GTID_LIST BINLOG_CHECKPOINT"
@@ -41,4 +41,6 @@ KIND_OF_EVENT_TYPE: Final = bytes(
 
 ROW_EVENT_FLAGS_OFFSET: Final = HEADER_BYTES + TABLE_ID_BYTES
 STATEMENT_END_FLAG: Final = 0x01
-"""The flag of a statement's last row event, at which a replica closes the statement's tables."""
+"""MySQL's STMT_END_F flag, which marks the last row event of a statement. A replica closes the
+statement's tables when it applies that event.
+"""

@@ -36,8 +36,9 @@ class UnfilterableError(KingbusError):
 
 
 class FilterRequiresGtidsError(UnfilterableError):
-    """Filtering makes a transaction longer, so a replica that uses file and position would resume
-    at a wrong position. The replica must use GTIDs.
+    """Table filtering would make a transaction longer than it is in the binlog, so a replica that
+    replicates by file and position would compute wrong positions. The replica must use GTID
+    auto-positioning instead.
     """
 
 
@@ -105,15 +106,18 @@ class FilteredPacketBuffer:
         self.pads = False
         self.stamps = False
         self.is_for_mysql = False
-        """Whether the client is a MySQL replica, which applies an empty transaction only in the
-        form BEGIN and COMMIT.
+        """Whether the client is a MySQL replica. Such a replica needs a transaction whose changes
+        were all filtered out to end with a COMMIT query instead of an XID event.
         """
         self.start = 0
         self.position = 0
-        """The binlog position at which the last added event ends."""
+        """The position in the original binlog file at which the most recently buffered event
+        ends.
+        """
         self.has_grown = False
-        """Whether filtering may have made the output longer than the original events, so that a
-        replica that adds up event lengths has counted too far.
+        """Whether the table filter may have output more bytes than the original binlog events had.
+        A replica that computes its binlog position by adding up event lengths is then too far
+        ahead.
         """
         self.size = 0
         """The total size in bytes of the packets in this buffer, not counting filler events."""
@@ -122,7 +126,8 @@ class FilteredPacketBuffer:
         # transaction is refused.
         self._whole = 0
         self._server_id = 0
-        # The following fields track a large event that is added in parts.
+        # The following fields hold the unfinished MySQL packet, remaining byte count, running
+        # checksum and end position of a binlog event that arrives in several parts.
         self._packet = bytearray()
         self._left = self._crc = self._end = 0
         self._is_continued = False
@@ -134,7 +139,9 @@ class FilteredPacketBuffer:
         self.add_event_start(event, len(event), end, log_pos)
 
     def add_unchanged(self, event: BytesLike, end: int) -> None:
-        """Add an event that already has its checksum."""
+        """Add a binlog event to the output as it is, keeping its original checksum and `log_pos`.
+        `end` is the binlog position at which the event ends.
+        """
         crc_bytes, self.crc_bytes = self.crc_bytes, 0
         self.add(event, end, _U32.unpack_from(event, _LOG_POS_AT)[0])
         self.crc_bytes = crc_bytes
@@ -223,12 +230,17 @@ class FilteredPacketBuffer:
         self._whole = len(self._items)
 
     def discard_open_transaction(self) -> None:
-        """Discard the events of the open transaction that have not been taken yet."""
+        """Remove the buffered events of the current, incomplete transaction, so that they are not
+        sent to the replica after the table filter has refused that transaction.
+        """
         del self._items[self._whole :]
         self._packet = bytearray()
 
     def drain_packets(self) -> Iterator[FilteredPackets | PositionOverrun]:
-        """Yield and remove everything that was added, joining small packets into chunks."""
+        """Empty the buffer, and yield its MySQL packets for sending to the replica, with small
+        packets joined into larger chunks. `PositionOverrun` markers are yielded in their place in
+        the sequence.
+        """
         run: list[bytearray] = []
         size = end = 0
         for item in self._drain_with_fillers():

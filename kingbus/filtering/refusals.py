@@ -10,7 +10,9 @@ from dataclasses import dataclass
 from typing import Final
 
 TABLES_OPTION_NAME: Final = "--tables"
-"""The option by which error messages refer to the list of tables."""
+"""The command-line option that restricts a replication user to certain tables, as quoted in the
+table filter's error messages.
+"""
 
 _REFUSAL_PREFIX_TEMPLATE: Final = "Transaction {} cannot be filtered by " + TABLES_OPTION_NAME
 _REASON_SEPARATOR: Final = " Reason: "
@@ -21,9 +23,11 @@ _REFUSAL_PATTERN: Final = re.compile(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FilterRefusal:
-    """A parsed error about a transaction that cannot be filtered.
+    """The parsed error message that a replica gets when the per-user table filter (`--tables`)
+    cannot handle a transaction.
 
-    `may_skip` says that later transactions are filtered correctly if this one is skipped.
+    `may_skip` is true if the operator can skip that transaction and later transactions will still
+    be filtered correctly.
     """
 
     transaction: str
@@ -41,8 +45,8 @@ def format_filter_refusal(transaction: str, reason: str, way_past: str) -> str:
 
 
 def parse_filter_refusal(text: str) -> FilterRefusal | None:
-    """Parse the table filter's refusal out of a replica's error message (Last_IO_Error). Return
-    None if the message is about something else.
+    """Parse a replica's Last_IO_Error of the form "Transaction ... cannot be filtered by --tables".
+    Return None if `text` is any other error.
     """
     found = _REFUSAL_PATTERN.search(text)
     return found and FilterRefusal(transaction=found[1], reason=found[3], may_skip=bool(found[2]))

@@ -1,4 +1,7 @@
-"""Filters many ordinary row transactions at once with numpy, exactly as `event_filter` would."""
+"""Applies a user's table filter (`--tables`) to many row-based transactions at once with numpy.
+This is a fast path whose output is identical to that of `event_filter`, which handles one binlog
+event at a time.
+"""
 
 from collections.abc import Iterator
 from functools import lru_cache
@@ -50,10 +53,11 @@ BoolArray = NDArray[np.bool_]
 
 
 class BulkRowFilter:
-    """Filters runs of ordinary row transactions in bulk.
+    """Removes the row events of tables outside `patterns` from a batch of binlog events, using
+    numpy to process many transactions at once.
 
-    Each packet must hold one whole event. `offsets` has the start of each packet and the end of the
-    last.
+    `data` holds MySQL packets with one complete event each. `offsets` holds the start offset of
+    each packet, followed by the end offset of the last packet.
     """
 
     def __init__(
@@ -128,8 +132,11 @@ class BulkRowFilter:
     def filter_event_range(
         self, first: int, last: int, position: int, *, is_for_mysql: bool
     ) -> FilteredPackets | None:
-        """Filter events `first` to `last` - 1, which start at the binlog `position`, in bulk.
-        Return None if they must be filtered one by one.
+        """Apply the table filter with numpy to the binlog events with the indexes `first` to `last`
+        - 1, and return the packets to send. `position` is the binlog position of the first event.
+
+        Return None if the events are unusual, so that the caller must pass them to `EventFilter`
+        one at a time.
         """
         kind, is_last = self._kinds[first:last], self._is_last[first:last]
         offsets, sizes = self._offsets[first:last], self._sizes[first:last]
@@ -192,9 +199,11 @@ class BulkRowFilter:
         rows: IndexArray,
         statement: IndexArray,
     ) -> tuple[BoolArray, BoolArray] | None:
-        """Return for each table map and each row event whether the user may see its table.
+        """Return two boolean arrays that say whether the user may see the table of each TABLE_MAP
+        event in `maps`, and of each row event in `rows`.
 
-        Return None if the events are unusual, and must be filtered one by one.
+        Return None if the events are malformed or unusual, so that the slower event-by-event filter
+        must handle them.
         """
         if not len(maps) or statement[-1] >> 16:
             return None
@@ -215,8 +224,9 @@ class BulkRowFilter:
             )
         except UnfilterableError:
             return None
-        # Combine the 48-bit table id with the statement's number, because an id is valid for only
-        # one statement.
+        # Build keys that match each row event to its TABLE_MAP event. A key combines the 48-bit
+        # table id with the statement's number, because a table id is valid only within one
+        # statement.
         words = _unaligned_view(data, "<u8")
         map_keys, row_keys = (
             words[offsets[each] + (PACKET_EVENT_OFFSET + ROW_EVENT_FLAGS_OFFSET - 8)]
@@ -261,8 +271,11 @@ class BulkRowFilter:
 
 @lru_cache(maxsize=1024)
 def _classify_query_tail(tail: bytes) -> tuple[int, bytes]:
-    """Return whether a QUERY event begins or ends a transaction (its `TransactionBoundary`), and
-    the bytes to send instead of `tail`. `tail` is the event from its schema length field on.
+    """Classify a QUERY event as beginning a transaction, ending a transaction, or neither. `tail`
+    is the event's bytes from its schema length field on.
+
+    Return the `TransactionBoundary` value and the bytes to send in place of `tail`. For events such
+    as BEGIN and COMMIT, those bytes omit the names that a restricted user must not see.
     """
     try:
         query = QueryEvent.decode(bytes(QUERY_SCHEMA_LENGTH_OFFSET) + tail)
@@ -279,7 +292,9 @@ def _classify_query_tail(tail: bytes) -> tuple[int, bytes]:
 
 
 def _unaligned_view(data: ByteArray, dtype: str) -> NDArray[Any]:
-    """Return a view of `data` with a value of this type starting at every byte offset."""
+    """Return an overlapping numpy view of `data`, in which element `i` is the `dtype` value that
+    starts at byte offset `i`.
+    """
     return np.ndarray((len(data) - np.dtype(dtype).itemsize + 1,), dtype, data.data, strides=(1,))
 
 
@@ -301,7 +316,10 @@ def _group_indexes_by_value(numbers: IndexArray) -> Iterator[tuple[int, IndexArr
 def _distinct_strings(
     data: ByteArray, places: IndexArray, sizes: IndexArray
 ) -> tuple[list[bytes], IndexArray]:
-    """Return the distinct byte strings at these offsets, and for each offset its string's index."""
+    """Deduplicate the byte strings in `data` that start at the offsets `places` and have the
+    lengths `sizes`. Return the distinct strings, and for each offset the index of its string in
+    that list.
+    """
     found: list[bytes] = []
     which = np.empty(len(places), np.int64)
     for size, group in _group_indexes_by_value(sizes):

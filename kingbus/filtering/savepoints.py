@@ -18,14 +18,17 @@ _HASHED_NAME_CHARS_MIN: Final = 12
 
 
 class SavepointRenamer:
-    """Renames the savepoints of one transaction. Long names are hashed, and short ones numbered."""
+    """Replaces the savepoint names in one binlog transaction, because the names may reveal data to
+    a user who may see only some tables. Long names become hashes, and short names become sequence
+    numbers.
+    """
 
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
 
     def rewrite_savepoint_statement(self, text: bytes, sql_mode: int = 0) -> bytes | None:
-        """Return the statement with its savepoint renamed, or None if it is not about a
-        savepoint.
+        """Return a SAVEPOINT or ROLLBACK TO statement with its savepoint name anonymized, or None
+        if `text` is any other SQL statement.
         """
         statement = parse(
             StatementReader(text, "", SqlDialect(sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID))

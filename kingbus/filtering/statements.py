@@ -1,8 +1,10 @@
-"""Decides what a user with `--tables` is sent of a logged statement.
+"""Decides which SQL statements in the binlog, such as DDL, are sent to a replication user who is
+restricted to certain tables (`--tables`).
 
-A statement is sent only if all of it is about the user's tables, and left out only if it cannot
-have changed them. One that is about both sides is cut down if that is possible. All others are
-refused, also those of an unknown kind. BEGIN, COMMIT, XA and savepoints are the caller's business.
+A statement is sent if it concerns only allowed tables, and dropped if it cannot have changed any
+allowed table. A statement about both allowed and other tables is rewritten to the allowed part if
+possible. Any other statement, including an unknown kind, stops the stream with an error. The caller
+handles BEGIN, COMMIT, XA and savepoints.
 """
 
 import hashlib
@@ -40,8 +42,8 @@ from kingbus.texts import escape_and_truncate
 
 
 class FilterAction(Enum):
-    """What the table filter does with a logged statement: keep it, drop it, replace its text, or
-    refuse the transaction.
+    """What the per-user table filter (`--tables`) does with an SQL statement in the binlog: send it
+    unchanged, drop it, send a rewritten text, or stop the replica's stream with an error.
     """
 
     KEEP = auto()
@@ -52,7 +54,9 @@ class FilterAction(Enum):
 
 @dataclass(frozen=True, slots=True)
 class FilterDecision:
-    """The filter's decision about one statement, with the details that the action needs."""
+    """The table filter's decision to keep, drop, rewrite or refuse one SQL statement in the binlog,
+    together with the rewritten text or the reason for the refusal.
+    """
 
     action: FilterAction
     text: bytes = b""
@@ -193,7 +197,9 @@ def _replace_decision(*pieces: bytes) -> FilterDecision:
 
 
 def _anonymize_name(name: str) -> bytes:
-    """Return a substitute for a name that the user must not see. It is the same on every node."""
+    """Return a hash-based SQL identifier to send in place of a table name that the restricted user
+    must not see. The same name always gives the same identifier, on every node.
+    """
     return b"`_kingbus_%s`" % hashlib.sha256(ascii(name).encode()).hexdigest()[:16].encode()
 
 
@@ -236,8 +242,8 @@ class _StatementJudge:
         if statement.kind not in {"", DDL} or statement.effect is StatementEffect.CALLS:
             return self._judge_data_change(was_not_run, opened)
         if what in _DDL_OBJECTS_NOT_SENT and (verb, what) != ("DROP", "VIEW"):
-            # Drop DDL for views, stored programs and server objects, however the statement
-            # continues.
+            # Never send DDL for views, stored programs or server-wide objects to a user who may see
+            # only some tables. The rest of the statement need not be parsed for that.
             return _DROP_DECISION
         if statement.is_unreadable or (statement.effect is StatementEffect.NONE and verb):
             raise make_unparsable_statement_error()
@@ -265,8 +271,11 @@ class _StatementJudge:
         return self._patterns.matches(name.db, name.table)
 
     def _judge_data_change(self, was_not_run: bool, opened: Sequence[str]) -> FilterDecision:
-        """Judge a data change in statement format. It is dropped only if it cannot have touched the
-        user's tables, and is otherwise refused.
+        """Decide what the table filter does with a data change that was logged as an SQL statement
+        instead of row events.
+
+        The statement is dropped if it cannot have touched an allowed table. The server's own
+        statement for emptying an allowed table is kept. Anything else raises RefusedStatementError.
         """
         statement = self.statement
         kind = classify_internal_statement(self._reader, statement, was_not_run=was_not_run)
@@ -432,7 +441,8 @@ class _StatementJudge:
         """
         outward = [key for key in keys if not self._is_allowed_table(key.parent)]
         parents = [key.parent for key in outward]
-        # Refuse a cascading foreign key, because cascaded changes are not in the binlog.
+        # Refuse a cascading foreign key to a table outside the user's `--tables` list. Cascaded
+        # changes are not written to the binlog, so the filtered replica would miss them.
         if any(key.has_cascading_action for key in outward):
             error = _depends_on_other_error(
                 table, "gets a cascading foreign key to a table", self._patterns

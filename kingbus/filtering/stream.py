@@ -1,7 +1,9 @@
-"""Filters the packets of one dump, in steps that are short and hold little memory.
+"""Applies a user's table filter (`--tables`) to the binlog stream for one replica, in short steps
+so that other tasks can run and memory use stays low.
 
-Runs of ordinary row transactions go to `row_runs`, all else to `event_filter`. Large events are
-never joined, and compressed transactions are unpacked piece by piece.
+Long sequences of row-based transactions go to the numpy filter in `row_runs`, and all other events
+go to `event_filter`. Events that span several packets are never assembled in memory, and compressed
+transactions are decompressed incrementally.
 """
 
 from collections.abc import Iterator
@@ -55,7 +57,9 @@ _LONG_STATEMENT_BYTES: Final = 8 << 10
 
 
 class FilterYieldPoint(Enum):
-    """A step of the filter that asks the caller to let other tasks run."""
+    """A marker that the table filter's generator yields between packets, to ask its async caller to
+    let other tasks run. The value says whether the filter's next step may be slow.
+    """
 
     SHORT = "the next step is short"
     LONG = "the next step may take long"
@@ -104,7 +108,9 @@ class FilteredStream:
         last.
         """
         self.packet = 0
-        """The index of the packet that the filter is reading, within the current batch."""
+        """The index of the MySQL packet that the table filter is processing, within the batch
+        passed to `filter_packets`.
+        """
         self._start = 0  # This is the binlog position at which the current event starts.
         self._patterns = patterns
         self._run_events_min = run_events_min
@@ -153,18 +159,20 @@ class FilteredStream:
         """
         if position != self.position:
             self.position = self.out.position = position
-            # Forget the known XA transactions, because the skipped part of the log may reuse their
-            # XIDs.
+            # Forget which prepared XA transactions the table filter has emptied, because new
+            # transactions in the skipped part of the binlog may have reused their XIDs.
             self.emptied_xa_transactions.clear()
 
     def filter_packets(
         self, data: memoryview, offsets: IndexArray, first: int, last: int
     ) -> Iterator[FilterStep]:
-        """Filter the binlog packets with the indexes `first` to `last` - 1. Yield the packets to
-        send, and requests for the caller to pause or to look something up.
+        """Apply the user's table filter to the binlog packets with the indexes `first` to `last` -
+        1. Yield the packets to send, and requests that the caller let other tasks run or search
+        earlier binlog events.
 
-        Raises UnfilterableError for a refused transaction, after yielding all earlier transactions.
-        Raises InvalidStartPositionError if the replica's start position is not an event boundary.
+        Raises UnfilterableError for a transaction that cannot be filtered safely, after yielding
+        all earlier transactions. Raises InvalidStartPositionError if the replica's start position
+        is not an event boundary.
         """
         self.packet = first
         sizes = np.diff(offsets[first : last + 1])

@@ -57,7 +57,7 @@ def split_problems_for_screen(
 
 
 def _count_terminal_rows(lines: Sequence[str]) -> int:
-    """Count the rows that the lines take in a terminal, which wraps long ones."""
+    """Return how many terminal rows `lines` occupy when long lines wrap at `SCREEN_COLUMNS`."""
     return sum(1 + (len(line) - 1) // SCREEN_COLUMNS for line in lines)
 
 
@@ -83,7 +83,9 @@ def format_verdict_and_problems(
 
 
 def problem_lines(findings: Sequence[Finding]) -> Iterator[str]:
-    """Yield two lines for each finding: what is wrong, and what to do."""
+    """Yield two lines of `kingbus status` output for each health problem: the description, and the
+    suggested remedy.
+    """
     for each in findings:
         yield f"! {each.text}"
         yield f"  to do: {each.action}"
@@ -92,8 +94,8 @@ def problem_lines(findings: Sequence[Finding]) -> Iterator[str]:
 def sort_channels_worst_first(
     sites: Sequence[ChannelServersSummary],
 ) -> list[ChannelServersSummary]:
-    """Sort the channel summaries by their worst severity, so that a channel with a problem appears
-    on the first screen.
+    """Sort the per-channel summaries of `kingbus status` with the most severe problem first, so
+    that an unhealthy replication channel is visible without scrolling.
     """
 
     def worst_severity_rank(site: ChannelServersSummary) -> int:
@@ -151,8 +153,9 @@ def _describe_automatic_failover(site: ChannelServersSummary, above: Sequence[Fi
 
 
 def instance_columns(sites: Sequence[ChannelServersSummary]) -> dict[str, str]:
-    """Return the columns of the table of database servers. The channel column appears only if some
-    channel has a name.
+    """Return the column headings, by row key, for the table of database servers in `kingbus
+    status`. The CHANNEL column is included only if a replication channel other than the unnamed
+    default is shown.
     """
     is_named = any(site["channel"] for site in sites)
     return {key: name for key, name in _INSTANCE_COLUMNS.items() if is_named or key != "channel"}

@@ -1,4 +1,6 @@
-"""Builds the warnings that a node raises about the cluster's members. This module does no I/O."""
+"""Builds the warning texts that a node reports about cluster members: too little disk space
+reserved for binlogs, too few voters, or a stalled disk. This module does no I/O.
+"""
 
 from collections.abc import Mapping
 from typing import Final
@@ -16,8 +18,8 @@ DISK_STALL_WARNING_SECONDS: Final = 5.0
 def warn_if_reserve_size_too_small(
     cluster: Cluster, announced: Mapping[int, MemberAttributes], max_binlog_size: int
 ) -> str:
-    """Return a warning that names the members whose `reserve-data-size` is too small for the
-    source's binlog files, or "".
+    """Return a warning that names the members whose `reserve-data-size` (the disk space for
+    binlogs) is too small for the source's `max_binlog_size`. Return "" if all members have enough.
     """
     reserves = {
         each.name: announced[each.id].reserve_bytes for each in cluster if each.id in announced
@@ -26,8 +28,8 @@ def warn_if_reserve_size_too_small(
 
 
 def warn_if_redundancy_lost(cluster: Cluster) -> str:
-    """Return a warning if a cluster that was recovered from one member still has too few voters, or
-    else "".
+    """Return a warning if a cluster that was rebuilt from one member with `--force-new-cluster` has
+    not yet regained three voters, or its former size if that was smaller. Otherwise return "".
     """
     voters = len(cluster.voters)
     if voters >= min(FAULT_TOLERANT_VOTERS_MIN, 1 + len(cluster.removed)):

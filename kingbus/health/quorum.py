@@ -30,7 +30,9 @@ class Quorum:
         self.has_no_spare = self.has_leader and self._spare == 0
 
     def __str__(self) -> str:
-        """Describe how many members are up, and what the cluster lacks or can still tolerate."""
+        """Return a summary such as "2 of 3 members up (n3 down); one more failure stops the
+        cluster".
+        """
         return (
             f"{self.member_count_text}; {NO_FAULT_TOLERANCE_TEXT}"
             if self.has_no_spare

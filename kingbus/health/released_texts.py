@@ -1,8 +1,8 @@
-"""Derives problem codes from the messages of released versions, which report only text. This module
-does no I/O.
+"""Maps the English error and warning messages of older kingbus releases, which send no problem
+codes, to codes such as `disk-full`. This module does no I/O.
 
-These texts are frozen with their versions. No other module may match English text. Codes are an
-interface and texts are not, so rewording a warning cannot change a verdict.
+The messages of those releases can no longer change, so matching them is safe. All other modules
+must use only the codes, so that rewording a warning cannot change the reported cluster health.
 """
 
 import re
@@ -62,12 +62,16 @@ def _match_code_for_text(patterns: dict[str, str], text: str, otherwise: str) ->
 
 
 def code_of_warning(text: str) -> str:
-    """Return the problem code for the text of a member's warning."""
+    """Return the problem code, such as `disk-full`, for a warning that an older kingbus version
+    sent only as text. An unrecognized text gets the generic warning code.
+    """
     return _match_code_for_text(_CODE_BY_WARNING_PATTERN, text, GENERIC_WARNING_CODE)
 
 
 def derive_api_error_code(message: str) -> str:
-    """Return the code for an error message of the admin API, or "" if the message has no code."""
+    """Return the error code, such as `catching-up`, for an admin API error that an older kingbus
+    version sent only as text. Return "" if the text is not recognized.
+    """
     return _match_code_for_text(_CODE_BY_API_ERROR_PATTERN, message, "")
 
 
@@ -103,8 +107,8 @@ def derive_divergence_kind(reason: str) -> str:
 
 
 def iter_member_problems(member: MemberStatusData | NodeStatusData) -> Iterator[ProblemData]:
-    """Yield the problems that a member reports, deriving codes for any that it sent only as
-    `warnings` text.
+    """Yield the health problems in a cluster member's status reply. Older versions send plain
+    `warnings` texts, which are converted to problems with a code and severity.
     """
     coded = member.get("problems", [])
     yield from coded
@@ -125,8 +129,8 @@ def iter_member_problems(member: MemberStatusData | NodeStatusData) -> Iterator[
 
 
 def get_receiver_error_code(source: SyncerStatusData) -> str:
-    """Return the code of a receiver's `error`, deriving it from the text if the leader sent no
-    code.
+    """Return the problem code, such as `source-unreachable`, for the error in a source server's
+    replication status. If an older leader sent no code, derive the code from the error text.
     """
     if code := source.get("error_code"):
         return code

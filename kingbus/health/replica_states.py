@@ -1,7 +1,9 @@
-"""Chooses the word for a replica's state that `status`, `doctor`, the web page and the events all
-use. This module does no I/O.
+"""Classifies a MySQL replica as attached, lagging, away, cut off or refused, so that `kingbus
+status`, `kingbus doctor`, the web page and the event journal use the same word. This module does no
+I/O.
 
-A relay knows what it has sent, not what a replica has applied, so no state says "up to date".
+There is no state "up to date", because kingbus knows only which events it has sent, and not which
+the replica has applied.
 """
 
 from typing import Final, Literal, TypeAlias
@@ -20,18 +22,22 @@ PROBLEM_CODE_BY_REPLICA_STATE: Final[dict[State, str]] = {
     "cut off": "replica-cut-off",
     "refused": "replica-does-not-fit",
 }
-"""The problem code for each state of a replica that is not attached."""
+"""Maps each state of a disconnected replica to the health problem code that `kingbus status`
+reports for that state.
+"""
 
 
 def state_of_attached_replica(replica: ClusterReplicaData) -> State:
-    """Return the state of a replica that is attached to a member. A replica with unknown lag counts
-    as "attached".
+    """Return "lagging" if a connected replica is more than `LAG_WARNING_SECONDS` behind in
+    receiving events. Otherwise, or if the lag is unknown, return "attached".
     """
     return "lagging" if (replica["lag_seconds"] or 0) > LAG_WARNING_SECONDS else "attached"
 
 
 def state_of_absent_replica(replica: SeenReplicaData, archive: ArchiveData | None) -> State:
-    """Return the state of a known replica that is not attached to any member."""
+    """Return the state of a disconnected replica: "cut off" if it needs purged binlogs, "refused"
+    if it got error 1236 for another reason, and otherwise "away".
+    """
     is_purged = replica["is_cut_off"] and not does_archive_serve_channel(
         replica["channel"], archive
     )
@@ -50,8 +56,9 @@ def state_from_absence_cause(refusal: str | None, *, is_purged: bool) -> State:
 
 
 def does_archive_serve_channel(channel: str, archive: ArchiveData | None) -> bool:
-    """Return whether the archive serves a channel's purged files. The archive covers only the
-    default channel.
+    """Return whether replicas of `channel` can read purged binlog files from the binlog archive.
+    That requires an archive without missing files, and works only for the default replication
+    channel.
     """
     serves = archive is not None and archive["serving"] and not archive["files_missing"]
     return serves and not channel

@@ -37,8 +37,8 @@ port answers and that member has a Raft leader; `answers` that it has none.
 
 
 class ClusterHealthReport(TypedDict):
-    """One node's admin API replies about the cluster. `kingbus status --json` prints this
-    dictionary, so its keys are a released interface.
+    """The admin API replies that were collected from one node to assess the cluster's health.
+    `kingbus status --json` prints this dictionary, so its keys must not change.
     """
 
     node: NodeStatusData
@@ -48,16 +48,20 @@ class ClusterHealthReport(TypedDict):
     source: SourceStatus
     channels: list[ChannelData]
     cluster_status: ClusterStatusData | None
-    """The status of all members and replicas. None if the request failed, or the node runs an
-    earlier version.
+    """The admin API's cluster-wide status of all members and replicas. None if that request failed,
+    or if the queried node's kingbus version is too old to support it.
     """
     failed: dict[str, str]
     """The error message of each admin API request that failed, by request path."""
     named_sources: dict[str, SourceStatus]
     admin_ports: NotRequired[dict[str, AdminPortProbeResult]]
-    """The result of probing the admin port of each member that counts as down, by member name."""
+    """For each cluster member that appears to be down, by name, the result of connecting to its
+    admin API port. This distinguishes a stopped process from a network problem.
+    """
     now: NotRequired[float]
-    """The current Unix time, which is added for the checks that depend on it."""
+    """The current Unix time, which `find_problems` adds so that the health checks can compute ages
+    without reading the clock.
+    """
 
 
 def refresh_member_states(

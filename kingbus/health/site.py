@@ -22,7 +22,9 @@ from kingbus.state.identity import derive_server_identity
 from kingbus.texts import add_channel_option
 
 RECENT_FAILOVER_SECONDS: Final = 3600
-"""How long after a failover `kingbus status` still mentions it."""
+"""For this many seconds after a replica was promoted to source, `kingbus status` shows a "Last
+promotion" line.
+"""
 
 Severity: TypeAlias = Literal["ok", "warning", "degraded", "down"]
 SEVERITIES: Final[Sequence[Severity]] = get_args(Severity)
@@ -35,8 +37,8 @@ _UNFINISHED_PROMOTION_STATES: Final = frozenset({"begun", "switched", "calling-o
 
 
 class SummaryLine(TypedDict):
-    """One line of a channel's summary in `kingbus status`, about the primary, the safety of
-    commits, the failover candidate or the guards.
+    """The text and severity of one summary line in `kingbus status`. Each replication channel has
+    four such lines: Primary, Commits, Automatic failover and Guards.
     """
 
     text: str
@@ -44,35 +46,40 @@ class SummaryLine(TypedDict):
 
 
 class InstanceRow(TypedDict):
-    """One database server that the cluster has recorded, as a row of the table in `kingbus
-    status`.
+    """One row of the table of MySQL servers in `kingbus status`, describing a primary, a replica or
+    a former primary that kingbus manages.
     """
 
     address: str
     role: str
     """The server's role: `primary`, `replica`, `former primary` or `seeding`."""
     state: str
-    """The server's state: `up`, `replicating`, `not replicating`, `not rejoined`, `read-only`,
-    `suspect`, `lost`, `down` or `unknown`. A `lost` server has not answered since it was replaced.
+    """The database server's state in `kingbus status`: `up`, `replicating`, `not replicating`, `not
+    rejoined`, `read-only`, `suspect`, `lost`, `down` or `unknown`. A `suspect` server may have
+    wrong rows, and a `lost` server is a former primary that has not answered since the failover.
     """
     lag: int | None
     """The replication lag in seconds. None for the primary, and if the lag is unknown."""
     priority: int | None
     fitness: str | None
-    """The server's fitness for promotion: `successor`, `ready`, `behind`, `unfit` or `unchecked`.
-    None for the primary.
+    """Whether this replica could be promoted to primary in a failover: `successor` (the first
+    choice), `ready`, `behind`, `unfit` or `unchecked`. None for the primary itself.
     """
     reason: str
-    """Why the server could not be promoted, or a warning about its promotion; else empty."""
+    """Why this replica could not be promoted to primary in a failover, or a warning about promoting
+    it. Empty if there is nothing to report.
+    """
     verified_at: str | None
     severity: Severity
     member: str | None
-    """The name of the cluster node from which the server replicates."""
+    """The name of the kingbus node from which this MySQL server replicates, or None if it is not
+    connected to any node.
+    """
 
 
 class GuardRow(TypedDict):
-    """One failover guard process in `kingbus status`. Its state is `running`, or `missing` for an
-    expected guard, which then has no name.
+    """The status of one `kingbus source guard` process, which performs automatic failovers. `state`
+    is `running`, or `missing` if a guard is expected but none runs; `name` is then None.
     """
 
     name: str | None
@@ -81,8 +88,9 @@ class GuardRow(TypedDict):
 
 
 class ChannelServersSummary(TypedDict):
-    """The summary of one channel's database servers. `kingbus status --json` prints this
-    dictionary, so its keys are a released interface.
+    """The summary that `kingbus status` shows for one replication channel: its primary, commit
+    safety, failover readiness and MySQL servers. `kingbus status --json` prints this dictionary, so
+    its keys must not change.
     """
 
     channel: str
@@ -420,7 +428,9 @@ def _may_have_wrong_rows(instance: InstanceData) -> bool:
 
 
 def _replica_state(instance: InstanceData, source: SyncerStatusData) -> tuple[str, Severity]:
-    """Return the state of a server other than the source, with its severity."""
+    """Return the state label, such as "replicating" or "down", and the severity that `kingbus
+    status` shows for a replica or former primary.
+    """
     has_answered, is_pulled = bool(instance.get("version")), source["status"] == "running"
     is_stopped = instance.get("code") == "stopped" or instance.get("is_replicating") is False
     states: tuple[tuple[bool, str, Severity], ...] = (

@@ -1,5 +1,6 @@
-"""Describes how the source is affected while the receiver does not pull, and whether the receiver
-could reconnect. This module does no I/O.
+"""Builds the status texts that say whether a semi-sync source's commits are blocked while kingbus
+is not replicating from it, and whether the source would refuse a new login. This module does no
+I/O.
 """
 
 from collections.abc import Mapping
@@ -19,14 +20,16 @@ before anybody could react.
 
 
 def semi_sync_off_command(address: str) -> str:
-    """Return the command that switches semi-sync off at a source. It names the address, so that it
-    works even while all nodes are down.
+    """Return the kingbus command line that disables semi-sync on the source server at `address`.
+    Because the command includes the address, it works even while all kingbus nodes are down.
     """
     return f"kingbus source semi-sync off {quote_shell_word(address)} --as USER"
 
 
 def advise_semi_sync_off(address: str) -> str:
-    """Advise the command that lets the source commit without the relay."""
+    """Return a sentence that tells the operator how to unblock commits on the source server at
+    `address`, by turning semi-sync off while kingbus cannot acknowledge them.
+    """
     return (
         f"To let the source commit without the relay meanwhile: `{semi_sync_off_command(address)}`"
     )

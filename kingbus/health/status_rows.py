@@ -41,8 +41,9 @@ REPLICA_COLUMNS: Final = {
 
 
 def member_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
-    """Return one table row for each member. An older node does not report since when the members
-    have been up.
+    """Return one row for each cluster member for the table in `kingbus status`. If the cluster-wide
+    status is unavailable, as on older versions, the rows come from the plain member list and lack
+    the SINCE column.
     """
     if report["cluster_status"] is not None:
         return [
@@ -71,7 +72,9 @@ def _member_state_label(*, is_up: bool, silent: bool) -> str:
 
 
 def receiver_status_by_channel(report: ClusterHealthReport) -> dict[str, SyncerStatusData]:
-    """Return the receiver status of each channel that has a source, by channel name."""
+    """Return the status of replication from each configured source server, by channel name. The
+    default channel's name is "".
+    """
     sources = {"": report["source"], **report["named_sources"]}
     return {channel: each for channel, each in sources.items() if _is_configured(each)}
 
@@ -81,8 +84,8 @@ def _is_configured(source: SourceStatus) -> TypeGuard[SyncerStatusData]:
 
 
 def source_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
-    """Return one table row for each channel's source. Errors are left out, because the verdict
-    shows them.
+    """Return one row for each source server for the table in `kingbus status`. The table has no
+    error column, because errors are printed at the top of the output.
     """
     return [
         {
@@ -150,8 +153,9 @@ def describe_failover_readiness(failover: FailoverReadinessData) -> str:
 
 
 def _describe_tls_state(source: SyncerStatusData) -> str | None:
-    """Describe the encryption of the connection to the source. Return None if there is no
-    connection, or the leader does not report it.
+    """Return the TLS column of `kingbus status` for the connection to a source server, such as
+    "encrypted, verified". Return None if there is no connection, or if the leader does not report
+    its encryption.
     """
     is_encrypted, mode = source.get("is_encrypted"), source.get("tls", "")
     if is_encrypted is None:
@@ -202,7 +206,9 @@ def replica_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
 
 
 def _describe_send_lag(replica: ClusterReplicaData) -> str:
-    """Describe how far a replica lags in receiving transactions from the node that serves it."""
+    """Return the SENT column of `kingbus status` for a replica: "all" if the replica has been sent
+    every transaction, or else a text such as "5 min behind" or "unknown".
+    """
     if replica["lag_bytes"] == 0:
         return "all"
     behind = format_duration_rounded_down(replica["lag_seconds"])
@@ -210,6 +216,8 @@ def _describe_send_lag(replica: ClusterReplicaData) -> str:
 
 
 def replica_names(report: ClusterHealthReport) -> ReplicaNames:
-    """Return the object that gives each replica of the report an unambiguous name for messages."""
+    """Return a `ReplicaNames` object, which gives each replica in `report` a unique display name
+    for health messages.
+    """
     status = report["cluster_status"]
     return ReplicaNames.in_cluster(status) if status else ReplicaNames(report["server"]["slaves"])

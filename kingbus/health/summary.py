@@ -21,7 +21,9 @@ _DURATION_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"))
 def describe_copy_progress(
     donor: str, done_bytes: int, total_bytes: int, seconds_left: int | None
 ) -> str:
-    """Describe the progress of a member that copies a peer's files."""
+    """Return a status text such as "copying from n2: 1GB of 4GB, 3 min left" for a node that is
+    copying its data files from the cluster member `donor`.
+    """
     text = f"copying from {donor}: {format_size(done_bytes)} of {format_size(total_bytes)}"
     return (
         text
@@ -31,8 +33,8 @@ def describe_copy_progress(
 
 
 def format_duration_rounded_down(seconds: float | None) -> str | None:
-    """Format a duration in a single unit, rounded down, such as `3 h`. A unit is used once the
-    duration reaches two of it.
+    """Format a duration in one unit, rounded down, such as `3 h`. The largest unit that fits at
+    least twice is used, so 90 minutes gives `90 min`. None gives None.
     """
     if seconds is None:
         return None
@@ -72,17 +74,23 @@ class ReplicaNames:
 
     @classmethod
     def in_cluster(cls, status: ClusterStatusData) -> Self:
-        """Create the names for all replicas of the cluster, attached or absent."""
+        """Create the display names for all MySQL replicas in the cluster's status, both connected
+        and disconnected.
+        """
         return cls((*status["replicas"], *status["away"]))
 
     def name_of_replica(self, replica: ReplicaNameFields) -> str:
-        """Return the name of a replica."""
+        """Return a replica's display name for messages: its host, plus its UUID if several replicas
+        share that host, plus any channel name.
+        """
         return self.format_replica_name(
             replica["host"], _replica_uuid_or_server_id(replica), replica.get("channel")
         )
 
     def format_replica_name(self, host: str, identity: str, channel: object) -> str:
-        """Return the name of the replica with this host, identity and channel."""
+        """Return a replica's display name for messages. `identity`, the replica's UUID or server
+        id, is shown only if `host` is empty or shared by several replicas.
+        """
         name = host or identity
         if host and self._on_host[host] > 1:
             name += f" ({identity})"
@@ -105,8 +113,8 @@ def cut_off_urgency_key(replica: ClusterReplicaData | SeenReplicaData) -> tuple[
 
 
 def describe_time_until_cut_off(seconds: float) -> str:
-    """Describe when a binlog file that a replica needs will be purged, worded to follow the
-    replica's name.
+    """Return a phrase such as "will be cut off in 20 min by a binlog purge", for a replica that
+    needs a binlog file that will be purged in `seconds`.
     """
     if seconds < 1:
         return "can be cut off at any moment by a purge of the binlog file that it needs"

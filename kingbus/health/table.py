@@ -1,7 +1,8 @@
-"""The table of problems: what each code means, how bad it is, what to do, and its alert.
+"""Defines every health problem code, such as `disk-full`, with its severity, description, remedy
+and Prometheus alert.
 
-The verdict, `status`, `doctor`, the page, the events, `kingbus_problem`, conf/alerts.yaml and
-docs/reference/findings.md all follow from it.
+`kingbus status`, `kingbus doctor`, the web page, the event journal, the metric `kingbus_problem`,
+conf/alerts.yaml and docs/reference/findings.md are all derived from this table.
 """
 
 from dataclasses import dataclass
@@ -18,7 +19,9 @@ from kingbus.texts import format_instance_seed_command
 
 
 class Alert(NamedTuple):
-    """A Prometheus alerting rule, which fires once a problem has lasted for `after`."""
+    """The Prometheus alerting rule for a health problem. The alert `name` fires once the problem
+    has lasted for the duration `after`, such as "5m".
+    """
 
     name: str
     after: str
@@ -26,20 +29,23 @@ class Alert(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ProblemKind:
-    """The severity, meaning and advice that all problems with one code share.
+    """The default severity, description and remedy for one health problem code, such as
+    `disk-full`.
 
-    A check may replace `cause`, `action` and `advice` with texts that contain the actual names and
-    addresses.
+    A health check may replace `cause`, `action` and `advice` with texts that contain the actual
+    server names and addresses.
     """
 
     severity: Severity
     alert: Alert | None
-    """The Prometheus alert for this problem. None if only a command can notice the problem, and no
-    node can.
+    """The Prometheus alert for this health problem. None if only a command such as `kingbus doctor`
+    can detect the problem, so that no node exports it as a metric.
     """
     description: str
     action: str
-    """What to do, as a complete command or one short sentence."""
+    """The short remedy that `kingbus status` prints for this health problem, as a complete command
+    or one sentence.
+    """
     advice: str = ""
     """The longer remedy that `kingbus doctor` prints instead of the short `action`. Commands in the
     text are in backticks.
@@ -824,5 +830,7 @@ PROBLEM_KINDS_BY_CODE: Final = (
 
 
 def severity_of(problem: Problem) -> Severity:
-    """Return the severity of a problem whose code this version knows."""
+    """Return the severity of a health problem: "warning" if it is marked as only a warning, and
+    otherwise the default for its code. The code must be in `PROBLEM_KINDS_BY_CODE`.
+    """
     return "warning" if problem.is_only_warning else PROBLEM_KINDS_BY_CODE[problem.code].severity

@@ -1,7 +1,7 @@
-"""Addresses: `HOST:PORT` to listen on, and `http://HOST:PORT` or `https://…` to reach a member.
+"""Parses and formats network addresses: `HOST:PORT` for listening sockets and MySQL servers, and
+`http://HOST:PORT` or `https://HOST:PORT` for cluster members.
 
-This module parses and formats addresses; nothing here resolves names or connects. IPv6 addresses
-are in brackets, as in RFC 3986.
+Nothing here resolves names or connects. IPv6 addresses are written in brackets, as in RFC 3986.
 """
 
 import ipaddress
@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 from kingbus.inputs.values import UNEXPANDED_VARIABLE_MESSAGE, has_unexpanded_variable
 
 INVALID_HOST_MESSAGE: Final = "no host can have this name"
-"""The message for a UnicodeError when connecting or listening. `socket` raises that error, not
-OSError, if it cannot encode a name such as `a..b` for the lookup.
+"""The error message for a host name such as `a..b` that cannot be encoded for a DNS lookup. For
+such a name, `socket` raises UnicodeError instead of OSError.
 """
 
 SOURCE_PORT: Final = 3306
@@ -44,7 +44,9 @@ def is_valid_host(host: str) -> bool:
 
 
 def check_host(host: str) -> None:
-    """Check a host name that a user has entered. Raises ValueError if no host can have it."""
+    """Raise ValueError if a host name that a user has entered is malformed, or contains an
+    unexpanded variable such as `$HOST`.
+    """
     if has_unexpanded_variable(host) or re.search(r"\$|^%.*%$", host):
         raise ValueError(UNEXPANDED_VARIABLE_MESSAGE)
     if not is_valid_host(host) or re.search(r"""[<>"',;=?#\\]""", host):
@@ -52,11 +54,13 @@ def check_host(host: str) -> None:
 
 
 def is_wildcard(host: str) -> bool:
-    """Return whether a host (without brackets) means all local addresses, in any spelling.
+    """Return whether `host` is a wildcard address such as `*`, `0.0.0.0` or `::`, in any spelling.
+    An IPv6 address must be given without brackets.
 
-    A client that dials such an address reaches its own machine.
+    A client that connects to such an address only reaches its own machine.
     """
-    # Convert full-width digits to plain digits, as resolvers do.
+    # Convert Unicode full-width digits to ASCII as name resolvers do, so that 0.0.0.0 is also
+    # recognized in that spelling.
     host = unicodedata.normalize("NFKC", host)
     if host == "*" or _ZERO_IPV4_PATTERN.fullmatch(host.rstrip(".")):
         return True
@@ -91,9 +95,10 @@ class Address:
 
     @classmethod
     def parse_user_input(cls, text: str, *, port: int, listens: bool = False) -> Self:
-        """Parse an address that a user has typed. `HOST` alone gets the default `port`.
+        """Parse a `HOST:PORT` address that a user has typed, using `port` if only a host is given.
+        Raises ValueError if the text is invalid.
 
-        With `listens`, `:PORT` means all addresses. Raises ValueError with the reason.
+        If `listens` is true, `:PORT` is also accepted, and means all local interfaces.
         """
         text = text.strip()
         if has_unexpanded_variable(text):
@@ -114,7 +119,9 @@ class Address:
 
     @property
     def is_wildcard(self) -> bool:
-        """True for `*`, 0.0.0.0 and :: in every spelling."""
+        """Whether the host is a wildcard that stands for all local interfaces: `*`, `0.0.0.0` or
+        `::`, in any spelling.
+        """
         return is_wildcard(self.host)
 
     @property
@@ -134,16 +141,19 @@ class Address:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Url:
-    """`http://HOST:PORT` or `https://HOST:PORT`, where a member is reached."""
+    """The URL of a cluster member's peer port or admin API, in the form `http://HOST:PORT` or
+    `https://HOST:PORT`.
+    """
 
     address: Address
     scheme: str = "http"
 
     @classmethod
     def parse(cls, text: str, *, wildcard: bool = False, secure: bool = False) -> Self:
-        """Parse a URL; a wildcard address only if `wildcard`, https only if `secure`.
+        """Parse `http://HOST:PORT`, and raise ValueError if the text is invalid.
 
-        Raises ValueError with the reason.
+        A wildcard host such as 0.0.0.0 is accepted only if `wildcard` is true, and `https://` only
+        if `secure` is true.
         """
         if has_unexpanded_variable(str(text)):
             raise ValueError(UNEXPANDED_VARIABLE_MESSAGE)

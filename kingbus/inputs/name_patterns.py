@@ -22,10 +22,10 @@ class NamePattern:
         return type(self)(tuple(map(str.lower, self.literal_pieces)))
 
     def matches(self, name: str) -> bool:
-        """Return whether the pattern matches the whole name.
+        """Return whether this wildcard pattern matches the whole of `name`.
 
-        Matching each piece at its leftmost position leaves the most text for the later pieces. So
-        no backtracking is needed, and one pass over the name is enough.
+        Each literal text between the `*` wildcards is matched at its leftmost position, which
+        leaves the most room for the following texts. So no backtracking is needed.
         """
         pieces = self.literal_pieces
         if len(pieces) == 1:
@@ -42,8 +42,8 @@ class NamePattern:
 
     def matches_all_names_of(self, other: "NamePattern") -> bool:
         """Return whether this pattern matches every name that the other pattern matches."""
-        # Replace the other pattern's wildcards by NUL, which only a wildcard of this pattern can
-        # match.
+        # Test the other pattern as if it were a name, with a NUL character for each `*`. No literal
+        # text contains NUL, so only a `*` of this pattern can match there.
         return self.matches("\0".join(other.literal_pieces))
 
     def may_begin_with(self, start: str) -> bool:

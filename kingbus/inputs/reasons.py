@@ -1,6 +1,8 @@
-"""Says in kingbus's own words why a library refused a value or could not connect.
+"""Turns validation and connection errors from libraries such as pydantic, ssl and PyMySQL into
+short messages for users.
 
-The libraries' messages name their internals, change between versions, and may quote a password.
+The libraries' own messages mention their internals, change between versions, and may quote a
+password.
 """
 
 import os
@@ -39,7 +41,9 @@ _LIBRARY_NOISE_PATTERN = re.compile(r"\[(Errno -?\d+|SSL(: \w+)?)\] | \(_ssl\.c:
 
 
 def describe_invalid_value(detail: Mapping[str, Any]) -> str:
-    """Word a pydantic error so that it can follow the value's name: `must be at least 1`."""
+    """Convert one pydantic validation error to a phrase such as `must be at least 1`, which the
+    caller puts after the name of the invalid field.
+    """
     kind, context = str(detail["type"]), detail.get("ctx", {})
     if context.get("min_length") == 1:
         return "must not be empty"
@@ -49,7 +53,9 @@ def describe_invalid_value(detail: Mapping[str, Any]) -> str:
 
 
 def describe_connection_failure(error: BaseException) -> str:
-    """Describe why a connection failed, from the system error that a library has wrapped."""
+    """Return a short reason for a failed connection, such as "Connection refused", by searching the
+    exception's chain of causes for the underlying socket or TLS error.
+    """
     causes = list(_exception_chain(error))
     for cause in causes:
         if isinstance(cause, ssl.SSLCertVerificationError):
@@ -80,7 +86,8 @@ def _exception_chain(error: BaseException) -> Iterator[BaseException]:
         if cause is None:
             return
         yield cause
-        # Follow the first error of a group, which has one error for each address of a host.
+        # Continue with the first exception of an exception group. A failed connection raises such a
+        # group with one error for each IP address of the host.
         if isinstance(cause, BaseExceptionGroup):
             cause = cause.exceptions[0]
         else:

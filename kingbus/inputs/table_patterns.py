@@ -1,7 +1,8 @@
-"""Lists of tables, such as `shop.order_*,crm.customers,!shop.order_drafts`.
+"""Parses and matches the table lists of options such as `--tables`, for example
+`shop.order_*,crm.customers,!shop.order_drafts`.
 
-A table is in a list if a pattern includes the table and no pattern excludes it. The order of the
-patterns has no meaning, so lists can be compared as sets.
+A table is in the list if it matches a plain pattern and no `!` pattern. The order of the patterns
+does not matter, so lists can be compared as sets.
 """
 
 import re
@@ -26,8 +27,8 @@ _BACKTICKED_NAME_REGEX: Final = re.compile(r"`[^`]*+`")
 _LIST_ITEM_REGEX: Final = re.compile(r"(?:^|,)((?:`[^`]*+`?|[^,`]++)*+)")
 _OSC_COPY_NAME_REGEX: Final = re.compile(r"(_+)(.+)_(gho|del|new|old)", re.DOTALL)
 _GHOST_HELPER_TABLE_REGEX: Final = re.compile(r"_(.+)_gh[ck]", re.DOTALL)
-"""Matches the names of gh-ost's changelog and checkpoint tables. A checkpoint contains values of
-the original table's key.
+"""Matches the names of gh-ost's changelog table (`_T_ghc`) and checkpoint table (`_T_ghk`) for a
+table `T`. The checkpoint table contains key values from `T`.
 """
 _TRUNCATED_SUFFIX_REGEX: Final = re.compile(r"_(?:ne?|ol?)?\Z")
 _TIMESTAMP_SUFFIX_REGEX: Final = re.compile(r"_20\d{12}\Z")
@@ -48,8 +49,9 @@ class TablePattern:
 
     @property
     def exact_lookup_key(self) -> _DatabaseAndTable | None:
-        """The database and table name of a `DB.TABLE` pattern, with None as the table for `DB.*`.
-        None for a pattern with any other wildcard.
+        """The dictionary key for looking up this pattern without wildcard matching: (database,
+        table) for `DB.TABLE`, and (database, None) for `DB.*`. None if the pattern has any other
+        wildcard.
         """
         is_plain = self.table.literal is not None or self.table == ANY_NAME_PATTERN
         db = self.db.literal
@@ -60,7 +62,9 @@ class TablePattern:
 
 
 class _PatternIndex:
-    """Finds the patterns that match a table. Only patterns with wildcards are tried one by one."""
+    """An index for quickly finding the table patterns that match a table name. `DB.TABLE` and
+    `DB.*` are looked up in a dictionary, and other wildcard patterns are tested one by one.
+    """
 
     def __init__(self, patterns: Iterable[TablePattern]) -> None:
         self.patterns = tuple({(each.db, each.table): each for each in patterns}.values())
@@ -73,7 +77,9 @@ class _PatternIndex:
                 self._by_db.setdefault(pattern.db.literal, []).append(pattern)
 
     def matching(self, db: str, table: str) -> list[TablePattern]:
-        """Return the patterns that match the table, beginning with the most specific kind."""
+        """Return the patterns that match the table `db`.`table`: first an exact `DB.TABLE`, then
+        wildcard patterns, and last `DB.*`.
+        """
         found = [self._plain[db, table]] if (db, table) in self._plain else []
         if self._by_db:
             others = (*self._by_db.get(db, ()), *self._by_db.get(None, ()))
@@ -86,12 +92,14 @@ class _PatternIndex:
         return (pattern for pattern in self.patterns if pattern.db.matches(db))
 
     def patterns_for_original_table(self, db: str, table: str) -> list[TablePattern]:
-        """Return the patterns that match the original table, if `table` is a copy made by gh-ost or
-        pt-online-schema-change.
+        """If `table` is named like the temporary copy that gh-ost or pt-online-schema-change makes
+        of a table, such as `_orders_gho`, return the patterns that match the original table.
+        Otherwise return an empty list.
         """
         originals = _original_table_names(table)
-        # Try wildcards only on the name without the timestamp: gh-ost's `_t_20260102030405_del` is
-        # a copy of `t`, which `t_*` must not match.
+        # gh-ost may put a timestamp into the name of a replaced table: `_t_20260102030405_del`
+        # comes from `t`. Do not match wildcards against `t_20260102030405`, or the pattern `t_*`
+        # would wrongly include that table.
         stamped = originals[0] if table.endswith("_del") and len(set(originals)) > 1 else None
         return [
             pattern
@@ -139,10 +147,11 @@ class _PatternIndex:
 
 @dataclass(frozen=True, slots=True)
 class TablePatterns:
-    """A list of table patterns, with inclusions and exclusions. Create it with `parse` or
-    `from_patterns`.
+    """A parsed table list such as `shop.*,!shop.drafts`, which can test whether a table is
+    included. Create it with `parse` or `from_patterns`.
 
-    Both methods raise ValueError with a reason that is worded to follow the value's name.
+    Both methods raise ValueError for an invalid list. The error text is meant to be printed after
+    the option's name.
     """
 
     texts: tuple[str, ...]
@@ -158,13 +167,16 @@ class TablePatterns:
     _match_cache: dict[tuple[str, str], tuple[bool, str]] = field(
         default_factory=dict, compare=False, repr=False
     )
-    """Caches for each table whether it matches, and any error about its case, because a filter asks
-    about the same tables in every transaction.
+    """Maps (database, table) to whether the table is in the list, and to the error message if a
+    pattern differs from the name only in letter case. The cache helps because the binlog filter
+    checks the same tables in every transaction.
     """
 
     @classmethod
     def parse(cls, text: str, ignore_case: bool = False) -> Self:
-        """Parse a list of patterns that are separated by commas."""
+        """Parse a comma-separated table list such as `shop.*,!shop.drafts`. Raises ValueError if
+        the list is invalid.
+        """
         if text.startswith(","):
             raise ValueError(_syntax_error_text(""))
         return cls.from_patterns(
@@ -232,8 +244,8 @@ class TablePatterns:
         return [key for pattern in self.inclusions if (key := pattern.exact_lookup_key)]
 
     def most_specific_pattern(self, db: str, table: str) -> str:
-        """Return the most specific pattern that includes this table, or "" if it is not
-        included.
+        """Return the text of the most specific pattern that puts `db`.`table` in this table list,
+        preferring `DB.TABLE` to wildcards. Return "" if the table is not in the list.
         """
         found = self._inclusion_index.matching(self._fold_case(db), self._fold_case(table))
         return found[0].text if found and not self.excludes(db, table) else ""
@@ -256,14 +268,16 @@ class TablePatterns:
         )
 
     def is_blocked_by_exclusion(self, db: str, table: str) -> bool:
-        """Return whether adding the table to the list would have no effect, because a `!` pattern
-        excludes it, even in another letter case.
+        """Return whether an exclusion pattern (one that begins with `!`) matches the table, even in
+        a different letter case. Adding such a table to the list would have no effect.
         """
         slips = self._lowercase_exclusion_index.patterns_excluding(db.lower(), table.lower())
         return bool(slips) or self.excludes(db, table)
 
     def may_match_in_database(self, db: str) -> bool:
-        """Return whether a table of this database can be in the list, now or in the future."""
+        """Return whether this table list could match some table in the database `db`, including
+        tables that do not exist yet.
+        """
         db = self._fold_case(db)
         excluded = [
             *self._exclusion_index.patterns_for_database(db),
@@ -279,12 +293,16 @@ class TablePatterns:
         )
 
     def has_exact_database_name(self, db: str) -> bool:
-        """Return whether a pattern without `!` names this database in full, not by a wildcard."""
+        """Return whether an inclusion pattern spells out the database name `db`, as `shop.*` does,
+        instead of matching it through a wildcard, as `*.orders` does.
+        """
         db = self._fold_case(db)
         return any(pattern.db.literal == db for pattern in self.inclusions)
 
     def case_error(self, db: str, table: str) -> str:
-        """Return an error message if a pattern misses this table only by its case, or else ""."""
+        """Return an error message if a pattern would match this table except for letter case, such
+        as `Shop.*` for the database `shop`. Otherwise return "".
+        """
         return (self._match_cache.get((db, table)) or self._match_and_cache(db, table))[1]
 
     def inclusions_without_match(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
@@ -296,7 +314,9 @@ class TablePatterns:
         )
 
     def exclusions_without_match(self, tables: Iterable[tuple[str, str]]) -> tuple[str, ...]:
-        """Return the patterns with `!` that match none of these tables."""
+        """Return the exclusion patterns (those that begin with `!`) that match none of `tables`,
+        which usually indicates a typo.
+        """
         return self._patterns_without_match(self._exclusion_index, tables)
 
     def patterns_with_tables_added(self, more: Sequence[str]) -> list[str]:
@@ -335,8 +355,8 @@ class TablePatterns:
         return tuple(left)
 
     def _match_and_cache(self, db: str, table: str) -> tuple[bool, str]:
-        """Decide whether the table is in the list, and whether a pattern misses it only by letter
-        case. Cache and return both results.
+        """Compute, cache and return whether the table is in this table list, together with an error
+        message if a pattern differs from the table's name only in letter case.
         """
         included, names = self._inclusion_index, (self._fold_case(db), self._fold_case(table))
         if self.excludes(db, table):
@@ -344,7 +364,8 @@ class TablePatterns:
         elif included.patterns_including(*names) or (
             is_schema_change_copy(table) and included.patterns_for_original_table(*names)
         ):
-            # An exclusion that was typed in the wrong case must not expose its table.
+            # Treat the table as excluded if a `!` pattern matches it in a different letter case. A
+            # typo in the case must not reveal a table that the user meant to hide.
             slips = self._lowercase_exclusion_index.patterns_excluding(db.lower(), table.lower())
             is_listed = not slips
         else:
@@ -363,9 +384,8 @@ class TablePatterns:
 
 
 def has_wildcards_or_exclusions(texts: Iterable[str]) -> bool:
-    """Return whether any of these patterns has another form than `DB.TABLE` and `DB.*`.
-
-    Releases before 0.5.0 know only those two forms.
+    """Return whether any table pattern is an exclusion (`!`) or uses a wildcard other than `DB.*`.
+    kingbus releases before 0.5.0 support only `DB.TABLE` and `DB.*`.
     """
     unquoted = (_BACKTICKED_NAME_REGEX.sub("q", text) for text in texts)
     return any(text.startswith("!") or "*" in text.removesuffix(".*") for text in unquoted)
@@ -380,7 +400,9 @@ def exact_table_pattern(db: str, table: str) -> str:
 
 
 def is_schema_change_copy(table: str) -> bool:
-    """Return whether gh-ost or pt-online-schema-change would give a table's copy this name."""
+    """Return whether `table` is named like a temporary table of gh-ost or pt-online-schema-change,
+    such as `_orders_gho` or `_orders_new`.
+    """
     return bool(_original_table_names(table))
 
 
@@ -394,13 +416,16 @@ def _wrong_case_message(pattern: TablePattern, db: str, table: str) -> str:
 
 
 def _original_table_names(table: str) -> list[str]:
-    """Return the tables whose copy gh-ost or pt-online-schema-change would give this name."""
+    """Return the possible names of the original table if `table` is a temporary table of gh-ost or
+    pt-online-schema-change. For example, `_orders_gho` gives `["orders"]`. Any other name gives an
+    empty list.
+    """
     found = _OSC_COPY_NAME_REGEX.fullmatch(table)
     if not found:
         return []
     prefix, name, suffix = found.groups()
-    # pt-online-schema-change adds leading underscores until the name is free, so try each number of
-    # them.
+    # pt-online-schema-change prepends underscores until its temporary table's name is unused. So
+    # `__t_new` may be a copy of `t` or of `_t`; return all such candidates.
     if suffix in {"new", "old"}:
         return [prefix[:count] + name for count in range(len(prefix))]
     name = prefix[1:] + name
@@ -434,7 +459,9 @@ def _parse_table_pattern(text: str) -> TablePattern:
 
 
 def _parse_name(name: str, text: str) -> NamePattern:
-    """Read the database's or the table's part of the pattern `text`."""
+    """Parse `name`, the database part or the table part of the pattern `text`, handling `*`
+    wildcards and backticks. Raises ValueError if the name is malformed or too long.
+    """
     parts, pieces = _NAME_PART_REGEX.findall(name), [""]
     for part in parts:
         if part.startswith("*"):

@@ -1,4 +1,6 @@
-"""Reads a small text file that a person has saved: a configuration, a password, a token, a key."""
+"""Reads small text files that users create, such as configuration, password, token and key files,
+tolerating the encodings and line endings of different editors.
+"""
 
 import codecs
 import os
@@ -16,7 +18,9 @@ _ENCODINGS_BY_BOM = (
 
 
 class TextFileError(KingbusError):
-    """The file cannot be read as text. The message is the reason, without the file's name."""
+    """A configuration or secret file is missing, unreadable, too large or not text. The message
+    gives only the reason, so the caller must add the file's name.
+    """
 
 
 def read_text(path: Path, bytes_max: int) -> str:

@@ -1,4 +1,6 @@
-"""Durations, times and sizes as people write them in files, options and requests."""
+"""Parses and formats human-readable durations (`30s`), timestamps and sizes (`20GB`) for
+configuration files, command-line options and API requests.
+"""
 
 import math
 import re
@@ -32,10 +34,11 @@ _TIMESTAMP_MIN, _TIMESTAMP_MAX = -62135596800.0, 253402300799.0
 
 
 def parse_duration(value: object, *, needs_unit: bool = False) -> float:
-    """Parse a duration such as `100ms`, `1m30s` or `7 days` into seconds. Raises ValueError.
+    """Parse a duration such as `100ms`, `1m30s` or `7 days` into seconds. Raises ValueError if the
+    text is invalid.
 
-    A bare number is in seconds. With `needs_unit` it is refused, for settings where people would
-    mean milliseconds or days.
+    A number without a unit means seconds. Set `needs_unit` to reject such a number, for settings
+    where users might mean milliseconds or days.
     """
     text = _scalar_to_text(value)
     if _UNITLESS_NUMBER_REGEX.fullmatch(text):
@@ -60,7 +63,9 @@ def parse_duration(value: object, *, needs_unit: bool = False) -> float:
 
 
 def parse_seconds(value: object) -> int:
-    """Parse a duration for a setting that is kept in whole seconds. Raises ValueError."""
+    """Parse a duration such as `30s` or `2h` into whole seconds. Raises ValueError if the text is
+    invalid or has a fraction of a second.
+    """
     seconds = round(parse_duration(value), 6)
     if not seconds.is_integer():
         raise ValueError("must be a whole number of seconds, such as 30s")
@@ -105,7 +110,9 @@ def parse_size(value: object, *, bare_unit: int = 1) -> int:
 
 
 def format_size(size: float) -> str:
-    """Format a size for people, such as `1.5GB`. `parse_size` reads it back, rounded."""
+    """Format a number of bytes as a rounded, human-readable size such as `1.5GB`, which
+    `parse_size` accepts.
+    """
     for letter, power in reversed(_SIZE_UNIT_EXPONENTS.items()):
         if size >= 1024**power:
             return f"{size / 1024**power:.1f}".removesuffix(".0") + f"{letter}B"

@@ -1,6 +1,7 @@
-"""Detects and masks user names that were typed as NAME:PASSWORD, as in token files and URLs.
+"""Detects and masks passwords that users mistakenly type into a user name, in the form
+NAME:PASSWORD that token files and URLs use.
 
-Names are stored, logged and shown to anyone with read access, so a password inside a name has to be
+User names are stored, logged and shown to anyone with read access, so such a password must be
 caught early.
 """
 
@@ -31,15 +32,17 @@ def name_contains_password(name: str, password: str | None) -> bool:
 
 
 def mask_password_in_name(name: str) -> str:
-    """Return NAME or NAME@HOST with stars in place of any part that may be a password."""
+    """Return a user name with everything after its first colon replaced by `***`, in case it was
+    typed as NAME:PASSWORD. A name of the form NAME@IPV6-ADDRESS is returned unchanged.
+    """
     if ":" not in name or _USER_AT_IPV6_REGEX.fullmatch(name):
         return name
     return f"{name.partition(':')[0]}:***"
 
 
 def mask_passwords_in_text(text: str, names: Iterable[str]) -> str:
-    """Hide the passwords of user names typed as NAME:PASSWORD wherever those names occur in `text`,
-    because error messages repeat them.
+    """Return `text`, such as an error message, with each of `names` that was typed as NAME:PASSWORD
+    replaced by `NAME:***`.
     """
     for name in names:
         if mask_password_in_name(name) != name and not name.endswith(":"):

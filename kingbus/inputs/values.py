@@ -1,7 +1,9 @@
-"""Numbers, booleans, choices and lists as people write them, in files, options and requests.
+"""Parses integers, booleans, enumerated choices and lists from configuration files, command-line
+options and API requests.
 
-Each parser takes text or the value itself, and raises ValueError with a reason that follows the
-value's name and never quotes it. Durations and sizes are in `units`, addresses in `addresses`.
+Each parser accepts a string or an already typed value. On failure it raises ValueError with a
+phrase such as "must be true or false", which never quotes the value. Durations and sizes are parsed
+in `units`, and addresses in `addresses`.
 """
 
 import re
@@ -31,7 +33,9 @@ _BRACKETED_IPV6_REGEX = re.compile(r"\[[0-9A-Fa-f:.]{2,45}\]")
 
 
 def parse_integer(value: object, *, least: int | None = None, most: int | None = None) -> int:
-    """Parse a whole number. Leading zeros do not make it octal, but `0x` makes it hexadecimal."""
+    """Parse a decimal or `0x` hexadecimal integer; leading zeros do not mean octal. Raises
+    ValueError if the value is not an integer, or is outside the bounds `least` and `most`.
+    """
     text = str(value).strip() if isinstance(value, (str, int, float)) else ""
     if found := _DECIMAL_REGEX.fullmatch(text):
         number = int(found[1].replace("_", ""))
@@ -60,10 +64,10 @@ def is_off(value: object) -> bool:
 
 
 def parse_choice(value: object, choices: Sequence[str]) -> str:
-    """Return the item of `choices` that `value` names.
+    """Return the item of `choices` that matches `value`, or raise ValueError.
 
-    Case is ignored and `_` may stand for `-`, as MySQL writes `VERIFY_IDENTITY`. `off` stands for
-    the choice `none` or `disabled`.
+    Case is ignored and `_` equals `-`, so MySQL's `VERIFY_IDENTITY` matches `verify-identity`. The
+    value `off` matches the choice `none` or `disabled`.
     """
     word = _normalize_word(value)
     for choice in choices if word is not None else ():
@@ -76,7 +80,9 @@ def parse_choice(value: object, choices: Sequence[str]) -> str:
 
 
 def parse_list(value: object) -> list[str]:
-    """Return the items of a list, or of a text with commas or line breaks between them."""
+    """Split a string, or each string in a list, at commas and line breaks, and return the non-empty
+    items. Raises ValueError for any other type.
+    """
     items = value if isinstance(value, (list, tuple)) else [value]
     if not all(isinstance(item, str) for item in items):
         raise ValueError("must be a list of values, or one text with commas between the values")
@@ -90,12 +96,16 @@ def has_unexpanded_variable(text: str) -> bool:
 
 
 def may_hold_password(text: str) -> bool:
-    """Return whether a refused value may contain a password, and so must not be shown."""
+    """Return whether an invalid input value looks as if it contains a password, as in
+    USER:PASSWORD@HOST. Such a value must not be quoted in an error message.
+    """
     return _POSSIBLE_PASSWORD_REGEX.search(_BRACKETED_IPV6_REGEX.sub("host", text)) is not None
 
 
 def quote_unless_password(text: str) -> str:
-    """Quote a refused value for a message, or return "the value" if it may hold a password."""
+    """Return an invalid input value in quotes for an error message, or just the words "the value"
+    if the input may contain a password.
+    """
     return "the value" if may_hold_password(text) else repr(text)
 
 

@@ -1,5 +1,5 @@
-"""The membership of the cluster, without I/O.
+"""Models which nodes belong to the Raft cluster, without doing any I/O.
 
-`member` has a member's id, name and addresses, `cluster` the members and what each change does to
-them, and `errors` why a change is refused.
+`member` defines a member's id, name and URLs. `cluster` defines the member list and applies changes
+to that list. `errors` defines the errors for refused changes.
 """

@@ -1,9 +1,9 @@
-"""The membership of a cluster, and what each change does to it.
+"""Defines `Cluster`, the immutable member list of the Raft cluster, and validates and applies
+membership changes.
 
-A `Cluster` is a value. `apply` makes the next one from nothing but the old one, the index and the
-change, so every node gets the same result. `check_health` follows etcd's strict
-reconfiguration check: before the leader proposes a change, a majority must be up. This module must
-not depend on sockets, or on how a change is agreed on.
+`apply` is deterministic, so every node that applies the same Raft log gets the same member list.
+`check_health` follows etcd's strict reconfiguration check: a majority of voters must be up before
+the leader proposes a change. This module must not depend on sockets or on the consensus algorithm.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -33,8 +33,8 @@ from kingbus.membership.member import (
 )
 from kingbus.pb import record_pb2
 
-# This limit bounds the size of every record and message that lists members. Useful clusters are far
-# smaller.
+# The number of cluster members is limited so that every stored record and network message with a
+# member list stays small. Real clusters are far below this limit.
 MEMBERS_MAX = 64
 
 
@@ -52,10 +52,11 @@ class ChangeKind(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberChange:
-    """One change of the membership. A removal uses only the member's id.
+    """A request to add, promote, remove, replace or update one member of the Raft cluster. A
+    removal uses only `member.id`.
 
-    REPLACE makes `member`, which is new or a learner, a voter and removes the voter `replaced` in
-    the same step. It uses a joint configuration, which the leader leaves by itself.
+    REPLACE makes `member`, which is new or a learner, a voter, and removes the voter with the id
+    `replaced` in the same step. It uses Raft joint consensus, which the leader ends automatically.
     """
 
     kind: ChangeKind
@@ -80,7 +81,9 @@ class Cluster:
 
     @classmethod
     def initial(cls, members: Sequence[tuple[str, Sequence[str]]]) -> Self:
-        """Create a new cluster from pairs of name and peer URLs, from which all ids are derived."""
+        """Create the member list of a brand-new cluster from (name, peer URLs) pairs. The member
+        ids and the cluster id are computed from those pairs.
+        """
         made = [
             Member(id=derive_member_id(name, urls), name=name, peer_urls=normalize_urls(urls))
             for name, urls in members
@@ -179,12 +182,16 @@ class Cluster:
 
     @property
     def is_joint(self) -> bool:
-        """Whether a voter is being replaced, so that the old and the new voters must both agree."""
+        """Whether the cluster is in Raft joint consensus because a voter is being replaced.
+        Decisions then need a majority of both the old and the new set of voters.
+        """
         return any(member.is_incoming_voter or member.is_outgoing_voter for member in self.members)
 
     @property
     def learners(self) -> tuple[int, ...]:
-        """Ids of the learners."""
+        """The ids of the Raft learners, which are the members that receive the log but do not
+        vote.
+        """
         return tuple(member.id for member in self.members if member.learner)
 
     def without_members(self) -> Self:
@@ -194,7 +201,9 @@ class Cluster:
         return replace(self, index=0, members=(), removed=frozenset(), removed_names=frozenset())
 
     def check(self, change: MemberChange) -> None:
-        """Raise a MembershipError with the reason if the change is not allowed."""
+        """Raise a MembershipError if `change` is invalid for the current member list, for example
+        because it adds a duplicate name or removes the last voter.
+        """
         member = change.member
         if self.is_joint:
             raise JointConfigurationError("another member is being replaced")
@@ -248,10 +257,11 @@ class Cluster:
                 raise DuplicateMemberError(f"peer URL {url} belongs to {owner.name}")
 
     def apply(self, index: int, change: MemberChange) -> Self:
-        """Return the membership that results from the change at log index `index`.
+        """Return the new member list that results from `change`, which is stored at the Raft log
+        index `index`.
 
-        Raises MembershipError if the change is not allowed; every node that applies the log then
-        keeps the old membership.
+        Raises MembershipError if the change is invalid. Every node gets the same error, and keeps
+        the old member list.
         """
         assert index > self.index, (index, self.index)
         self.check(change)
@@ -281,8 +291,8 @@ class Cluster:
         )
 
     def left(self, index: int) -> Self:
-        """Return the membership after leaving the joint configuration, without the replaced
-        voter.
+        """Finish the replacement of a voter: return the member list after Raft joint consensus ends
+        at the log index `index`, with the replaced voter removed.
         """
         assert self.is_joint
         assert index > self.index, (index, self.index)
@@ -300,7 +310,8 @@ class Cluster:
         )
 
     def _with_updated_urls(self, member: Member) -> Member:
-        # Change only the addresses, because an update never gives or takes the right to vote.
+        # Copy only the URLs from the updated member. An UPDATE must not change whether the member
+        # is a voter or a learner.
         known = self.require(member.id)
         return replace(
             known,
@@ -309,13 +320,12 @@ class Cluster:
         )
 
     def check_health(self, change: MemberChange, active: Collection[int]) -> None:
-        """Raise UnhealthyClusterError unless most voters are up, before and after the change.
+        """Raise UnhealthyClusterError unless a majority of the Raft voters is up both before and
+        after the membership change.
 
-        `active` are the members that are up, the leader included. The present voters must
-        agree to the change, and the voters after it to everything later; in a replacement both
-        halves of the joint configuration must have a majority. A voter that is being added counts
-        as down, because it has not started yet. So does a voter that moves, until it is restarted
-        at its new address, unless it is the only voter.
+        `active` holds the ids of the members that are up, including the leader. A new voter counts
+        as down, because it has not started yet. A voter whose URL changes also counts as down,
+        because it must restart at the new address, unless it is the only voter.
         """
         before = set(self.voters)
         after = set(before)
@@ -365,8 +375,8 @@ class Cluster:
                 "instead, or add a voter first."
             )
         if change.member.id in self:
-            # Give no advice for an existing learner that is down, because the advice below is for a
-            # member that has not started yet.
+            # Give no hint if the missing voter is an existing learner that is down. The hint below,
+            # to add the node as a learner first, fits only a brand-new member.
             return ""
         return (
             "The new member has not started yet: add it as a learner, start it, and let it catch "
@@ -375,9 +385,10 @@ class Cluster:
 
 
 def parse_initial_cluster(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
-    """Parse `name=url,name=url` into pairs of name and peer URLs. A repeated name has several URLs.
+    """Parse the `initial-cluster` setting, `name=url,name=url`, into (member name, peer URLs)
+    pairs. A name may be repeated to give a member several URLs.
 
-    Raises ConfigError with every problem: malformed parts, names or URLs, and a URL that two
+    Raises a ConfigError that lists all malformed items, names and URLs, and any URL that two
     members share.
     """
     problems: list[ConfigProblem] = []

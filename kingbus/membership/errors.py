@@ -10,7 +10,9 @@ class MembershipError(KingbusError):
 
 
 class PeerUrlError(MembershipError):
-    """A URL that other members cannot reach."""
+    """A cluster member's URL is malformed, or has a wildcard address such as 0.0.0.0 that other
+    members cannot connect to.
+    """
 
     hint = "Write it like http://10.0.0.1:9590."
 
@@ -32,7 +34,9 @@ class UnknownMemberError(MembershipError):
 
 
 class RemovedMemberError(MembershipError):
-    """The member was removed; its id is never used again."""
+    """The requested name or id belongs to a member that was removed from the cluster. A removed
+    member's id can never be reused.
+    """
 
 
 class LastVoterError(MembershipError):
@@ -50,7 +54,9 @@ class NotAVoterError(MembershipError):
 
 
 class JointConfigurationError(MembershipError):
-    """A voter is being replaced; until that is complete no other change is possible."""
+    """A membership change is refused because the replacement of a voter (Raft joint consensus) is
+    still in progress.
+    """
 
     hint = "The replacement completes once most of the old and new voters are up; then try again."
 

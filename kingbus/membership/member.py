@@ -1,8 +1,9 @@
-"""A member: its id, name and addresses, and how ids are derived.
+"""Defines `Member`, one node of the Raft cluster with its id, name and URLs, and computes member
+and cluster ids.
 
-As in etcd, an id is the first eight bytes of a SHA-1 over what identifies the member, so that every
-initial member derives the same ids by itself. This module must not depend on who is reachable, or
-on how changes are agreed on.
+As in etcd, a member's id is the first eight bytes of a SHA-1 hash of its name and URLs, so all
+founding members compute the same ids independently. This module must not depend on the network or
+on the consensus algorithm.
 """
 
 import hashlib
@@ -20,16 +21,19 @@ from kingbus.pb import command_pb2
 # No member may get one of these ids. The Raft library uses 0 to mean "no member", and the two
 # highest ids to address messages to its local storage tasks.
 _RESERVED_MEMBER_IDS = frozenset((0, 2**64 - 1, 2**64 - 2))
-# A member's name of this length still fits into a table column and a metric label.
+# Member names are limited to this length so that they fit into table columns and Prometheus labels.
 MEMBER_NAME_LENGTH_MAX = 64
-# A node without a peer port gets a peer URL in this domain, which never resolves (RFC 6761).
+# A standalone node has no port for other cluster members, so it gets a placeholder peer URL in this
+# domain. Names under `.invalid` never resolve (RFC 6761).
 STANDALONE_DOMAIN = "standalone.invalid"
 _MEMBER_NAME_PATTERN = re.compile(r"[^\s=,/\x00-\x1f\x7f]+")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerAddress:
-    """A parsed URL: `scheme` is http or https, `host` is without brackets."""
+    """The parsed URL of a cluster member. `scheme` is http or https, and an IPv6 `host` is stored
+    without brackets.
+    """
 
     scheme: str
     host: str
@@ -41,10 +45,10 @@ class PeerAddress:
 
     @classmethod
     def parse(cls, url: str) -> Self:
-        """Parse the address in a URL such as `http://10.0.0.1:9590`.
+        """Parse a cluster member's URL, such as `http://10.0.0.1:9590`.
 
-        Raises PeerUrlError for another scheme, a wildcard address, a missing port, or anything
-        after it.
+        Raises PeerUrlError if the scheme is not http or https, the host is a wildcard, the port is
+        missing, or the URL has a user name, path or query.
         """
         try:
             parts = urlsplit(url.strip())
@@ -74,12 +78,14 @@ def _check_url_parts(url: str, parts: SplitResult) -> None:
 
 
 def normalize_url(url: str) -> str:
-    """Return the normal form of a peer or admin URL. Raises PeerUrlError."""
+    """Return a cluster member's URL in the canonical form `scheme://host:port`, so that URLs can be
+    compared. Raises PeerUrlError if the URL is invalid.
+    """
     return str(PeerAddress.parse(url))
 
 
 def normalize_urls(urls: Iterable[str]) -> tuple[str, ...]:
-    """Return the normal forms of the URLs, sorted and without duplicates."""
+    """Return `urls` in the canonical form `scheme://host:port`, sorted and without duplicates."""
     return tuple(sorted({normalize_url(url) for url in urls}))
 
 
@@ -95,11 +101,11 @@ def check_member_name(name: str) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One member of the cluster, with its URLs in normal form.
+    """One node of the Raft cluster, with its id, name and normalized URLs.
 
-    `promote` marks a learner that is promoted once it has caught up. While one voter replaces
-    another, each votes in one half of a joint configuration: the `is_incoming_voter` member in the
-    new half, and the `is_outgoing_voter` member in the old half.
+    `promote` marks a learner (a non-voting member) that becomes a voter once it has caught up.
+    While one voter replaces another through Raft joint consensus, the new voter has
+    `is_incoming_voter` set and the old voter has `is_outgoing_voter` set.
     """
 
     id: int
@@ -113,7 +119,7 @@ class Member:
 
     @classmethod
     def from_protobuf(cls, context: command_pb2.MemberContext) -> Self:
-        """Build a member from its protobuf form in a membership change or a stored record."""
+        """Build a `Member` from its `MemberContext` protobuf message."""
         return cls(
             id=context.member_id,
             name=context.name,
@@ -126,7 +132,9 @@ class Member:
         )
 
     def to_protobuf(self) -> command_pb2.MemberContext:
-        """Convert the member to its protobuf form for a membership change or a stored record."""
+        """Convert this member to a `MemberContext` protobuf message, as used in Raft membership
+        changes and in the stored member list.
+        """
         return command_pb2.MemberContext(
             member_id=self.id,
             name=self.name,
@@ -140,8 +148,8 @@ class Member:
 
     @property
     def has_peer_port(self) -> bool:
-        """Whether peers can reach the member. False for a standalone node, which has no peer
-        port.
+        """Whether this member listens for connections from other cluster members. False for a
+        standalone node, whose peer URL is only a placeholder.
         """
         hosts = (PeerAddress.parse(url).host for url in self.peer_urls)
         return not any(f".{host}".endswith(f".{STANDALONE_DOMAIN}") for host in hosts)
@@ -152,9 +160,10 @@ class Member:
 
 
 def derive_member_id(name: str, peer_urls: Sequence[str], *, index: int = 0) -> int:
-    """Derive a member's id from its name and URLs.
+    """Compute a cluster member's 64-bit id as a hash of its name and peer URLs.
 
-    `index` is the log index of the change that adds the member, and 0 for an initial member.
+    `index` is the Raft log index of the change that adds the member, or 0 for a founding member. It
+    is hashed too, so that a re-added member gets a new id.
     """
     assert index >= 0
     parts = [name, *normalize_urls(peer_urls)]

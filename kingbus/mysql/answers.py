@@ -1,4 +1,6 @@
-"""Reads a server's answers: parses a small answer, or finds where a stream of answers ends."""
+"""Reads a MySQL server's responses from the client side of the protocol: parses small responses
+completely, and finds where a forwarded stream of responses ends.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -19,7 +21,9 @@ a SHOW VARIABLES result that contains two GTID sets of 100,000 intervals each.
 
 _EOF_PAYLOAD_BYTES: Final = 5
 _SESSION_STATUS_FLAGS: Final = 0x2203
-"""Status flags that outlast a statement: those of transactions, and NO_BACKSLASH_ESCAPES."""
+"""A mask of the MySQL server status flags that describe the session rather than one statement: the
+transaction and autocommit flags, and NO_BACKSLASH_ESCAPES.
+"""
 
 
 def encode_query_command(sql: str) -> bytes:
@@ -47,9 +51,11 @@ class AnswerReader:
         """
 
     def feed(self, data: bytes) -> bool:
-        """Add received bytes, and return whether the answer is complete.
+        """Process more bytes from the MySQL server, and return whether its response is now
+        complete.
 
-        Raises the server's error as a MySQLError, and ProtocolError for a malformed answer.
+        Raises MySQLError if the server sent an ERR packet, and ProtocolError if the response is
+        malformed or too large.
         """
         self._size += len(data)
         if self._size > ANSWER_BYTES_MAX:
@@ -88,7 +94,9 @@ class AnswerReader:
 
 
 def decode_text_result_set(payloads: Sequence[bytes]) -> ResultSet | None:
-    """Decode a text-protocol answer into a result set of strings and NULLs; None for OK."""
+    """Decode the packets of a MySQL text-protocol response into a result set whose values are
+    strings or None. Return None if the response is an OK packet.
+    """
     raw = RawResult.decode(payloads, binary=False)
     if raw is None:
         return None
@@ -152,7 +160,9 @@ class SentinelQuery:
 
 
 def _encode_column_names(label: str, charset: Charset) -> bytes:
-    """Encode the beginning of the definition of a column that belongs to no table."""
+    """Encode the first five fields (catalog, schema, table, original table and name) of a MySQL
+    column definition, for a computed column named `label`.
+    """
     writer = PayloadWriter()
     for name in (COLUMN_CATALOG_NAME, "", "", "", label):
         writer.lenenc_bytes(charset.encode(name))

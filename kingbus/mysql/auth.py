@@ -25,18 +25,22 @@ from kingbus.mysql.constants import SALT_SIZE
 SHA1_SIZE = 20
 SHA256_SIZE = 32
 PASSWORD_BYTES_MAX = 256
-"""MySQL's limit (MAX_PLAINTEXT_LENGTH). It also limits the cost of hashing in a login."""
+"""The longest password that MySQL accepts (MAX_PLAINTEXT_LENGTH). The limit also bounds the time
+spent hashing a password during a login.
+"""
 
 _SCRYPT_COST = (1 << 14, 8, 1)
-"""scrypt's parameters N, r and p. They cost 16 MiB and about 50 ms, once per user and process;
-later logins are fast.
+"""The scrypt parameters N, r and p for hashing passwords. One hash takes 16 MiB and about 50 ms,
+but only a user's first login after a restart needs it.
 """
 
 _VERIFIER_FORMAT_VERSION = b"\x01"
 
 
 class VerifierError(KingbusError):
-    """The password cannot be stored, or the stored verifier is malformed."""
+    """A new password is invalid and cannot be hashed for storage, or a stored password hash is
+    malformed.
+    """
 
     hint = "Set the user's password again."
 
@@ -70,7 +74,9 @@ def native_digest(password: bytes) -> bytes:
 
 
 def check_native_scramble(scramble: bytes, salt: bytes, digest: bytes) -> bool:
-    """Return whether a `mysql_native_password` scramble was made with the password of `digest`."""
+    """Return whether a client's `mysql_native_password` response `scramble` to the challenge `salt`
+    is correct. `digest` is the stored SHA1(SHA1(password)).
+    """
     if len(scramble) != SHA1_SIZE:
         return False
     stage1 = _xor(scramble, _sha1(salt, digest))
@@ -78,9 +84,11 @@ def check_native_scramble(scramble: bytes, salt: bytes, digest: bytes) -> bool:
 
 
 def build_certificate_proof(digest: bytes, salt: bytes, fingerprint: bytes) -> str:
-    """Build the proof for MariaDB's clients that the certificate's owner knows the password.
+    """Build the hash with which a MariaDB client can trust a self-signed TLS certificate. The hash
+    proves that the server presenting the certificate knows the user's password.
 
-    `digest` is that of `mysql_native_password`, and `fingerprint` is the certificate's SHA-256.
+    `digest` is the stored `mysql_native_password` hash, and `fingerprint` is the certificate's
+    SHA-256 digest.
     """
     return "\x01" + _sha256(digest, salt, fingerprint).hex().upper()
 
@@ -91,7 +99,9 @@ def sha2_fast_digest(password: bytes) -> bytes:
 
 
 def check_sha2_fast_scramble(scramble: bytes, salt: bytes, fast_digest: bytes) -> bool:
-    """Return whether a `caching_sha2_password` scramble was made with `fast_digest`'s password."""
+    """Return whether a client's `caching_sha2_password` response `scramble` to the challenge `salt`
+    is correct. `fast_digest` is the cached SHA256(SHA256(password)).
+    """
     if len(scramble) != SHA256_SIZE:
         return False
     stage1 = _xor(scramble, _sha256(fast_digest, salt))
@@ -103,7 +113,9 @@ def check_sha2_fast_scramble(scramble: bytes, salt: bytes, fast_digest: bytes) -
 
 
 class RsaKey(Protocol):
-    """The server's key pair for full logins without TLS."""
+    """The server's RSA key pair, with which `caching_sha2_password` clients encrypt their password
+    on connections without TLS.
+    """
 
     @property
     def public_pem(self) -> bytes:
@@ -116,7 +128,9 @@ class RsaKey(Protocol):
 
 
 class PrivateKey:
-    """An RSA key pair. Made by `generate` once per process (takes about 0.1 s), or loaded."""
+    """An RSA key pair for the `caching_sha2_password` password exchange. It wraps an existing key,
+    or is created by `generate`, which takes about 0.1 s.
+    """
 
     __slots__ = ("_key", "public_pem")
 
@@ -150,8 +164,8 @@ def _xor_with_repeated_salt(data: bytes, salt: bytes) -> bytes:
 
 
 def decrypt_password(ciphertext: bytes, salt: bytes, key: RsaKey) -> bytes | None:
-    """Decrypt the password that a client sent. Return None if ciphertext or content is
-    malformed.
+    """Decrypt the RSA-encrypted password that a `caching_sha2_password` client sent. Return None if
+    decryption fails or the result is not a valid password.
     """
     plain = key.decrypt(ciphertext)
     if plain is None:
@@ -172,15 +186,17 @@ def parse_cleartext_password(payload: bytes) -> bytes | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Verifier:
-    """The stored form of a password. `native` is None if that plugin is not allowed."""
+    """The hashes that are stored for a user's password: a salted scrypt digest, and in `native` the
+    `mysql_native_password` hash. `native` is None if the user may not log in with that plugin.
+    """
 
     salt: bytes = field(repr=False)
     scrypt_digest: bytes = field(repr=False)
     native: bytes | None = field(repr=False)
 
     def check_password(self, password: bytes) -> bool:
-        """Return whether this is the password. It takes about 50 ms, so call it off the event
-        loop.
+        """Return whether `password` matches the stored scrypt hash. Hashing takes about 50 ms, so
+        call this method in a worker thread.
         """
         return hmac.compare_digest(_scrypt(password, self.salt), self.scrypt_digest)
 
@@ -209,7 +225,9 @@ class Verifier:
 
 
 def check_password(password: bytes) -> None:
-    """Raise VerifierError if no account can have this password."""
+    """Raise VerifierError if `password` is empty, contains a NUL byte, or is longer than MySQL's
+    limit of 256 bytes.
+    """
     if not password or b"\0" in password or len(password) > PASSWORD_BYTES_MAX:
         raise VerifierError(
             "the password is empty, has a NUL in it, or is longer than 256 bytes",
@@ -218,9 +236,10 @@ def check_password(password: bytes) -> None:
 
 
 def make_verifier(password: bytes, *, salt: bytes, native: bool = True) -> Verifier:
-    """Compute the verifier of a password with 20 random bytes of salt, which takes about 50 ms.
+    """Hash a password for storage, using the 20 random bytes in `salt`. This takes about 50 ms.
+    With `native`, also compute the `mysql_native_password` hash.
 
-    Raises VerifierError for a password that is empty, too long, or has a NUL in it.
+    Raises VerifierError if the password is empty, too long, or contains a NUL byte.
     """
     assert len(salt) == SALT_SIZE
     check_password(password)
@@ -238,11 +257,12 @@ def _scrypt(password: bytes, salt: bytes) -> bytes:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Account:
-    """A user's account as authentication sees it.
+    """The user name and password hashes against which a MySQL client's login is checked.
 
-    `fast_digest` is SHA256(SHA256(password)) after a full login, and otherwise None. An unknown
-    user gets an account that accepts no password, so that the exchange is the same.
-    `previous_password_account` is the account with the previous password, if that is still valid.
+    `fast_digest` caches SHA256(SHA256(password)) after a successful full `caching_sha2_password`
+    login. `previous_password_account` holds the old password while RETAIN CURRENT PASSWORD keeps it
+    valid. An unknown user gets an account that rejects every password, so that clients cannot tell
+    whether the user exists.
     """
 
     user: str

@@ -1,7 +1,8 @@
-"""Decodes the commands that clients send after the login, and encodes those of a replica.
+"""Decodes the MySQL protocol commands that clients send after logging in, and encodes the commands
+with which kingbus replicates from a source.
 
-Follows the manual's "Command Phase" pages. GTID sets stay encoded. The file name of a dump is read
-as a C string, because some clients send NULs in it.
+The formats follow the MySQL manual's "Command Phase" pages. GTID sets are left in binary form. The
+file name in a binlog dump command is cut at the first NUL, because some clients pad it.
 """
 
 from dataclasses import dataclass, field
@@ -50,14 +51,18 @@ class PrepareStatement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExecuteStatement:
-    """COM_STMT_EXECUTE. Parameters are not supported."""
+    """The COM_STMT_EXECUTE command, with which a client runs a prepared statement. Statement
+    parameters are not supported.
+    """
 
     statement_id: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CloseStatement:
-    """COM_STMT_CLOSE, which gets no answer."""
+    """The COM_STMT_CLOSE command, with which a client discards a prepared statement. The server
+    sends no response.
+    """
 
     statement_id: int
 
@@ -81,7 +86,9 @@ class Quit:
 
 @dataclass(frozen=True, slots=True)
 class StatisticsCommand:
-    """COM_STATISTICS, which is answered with one packet of plain text."""
+    """The COM_STATISTICS command, with which a client such as `mysqladmin status` requests a line
+    of server statistics as plain text.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,7 +98,9 @@ class ResetConnection:
 
 @dataclass(frozen=True, slots=True)
 class SetOption:
-    """COM_SET_OPTION, which is answered with EOF and has no effect."""
+    """The COM_SET_OPTION command, with which a client turns multi-statement support on or off.
+    kingbus replies with an EOF packet and ignores the option.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,7 +112,9 @@ class InitDb:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RegisterReplica:
-    """COM_REGISTER_SLAVE, without the user and password that it may contain."""
+    """The COM_REGISTER_SLAVE command, with which a replica announces its server id, host and port.
+    The packet's user and password fields are discarded.
+    """
 
     server_id: int
     host: str
@@ -113,7 +124,9 @@ class RegisterReplica:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BinlogDump:
-    """COM_BINLOG_DUMP. An empty `file` means the oldest one."""
+    """The COM_BINLOG_DUMP command, with which a replica requests binlog events from a file and
+    position. An empty `file` means the oldest binlog file.
+    """
 
     file: str
     position: int
@@ -123,7 +136,9 @@ class BinlogDump:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BinlogDumpGtid:
-    """COM_BINLOG_DUMP_GTID. `gtid_set` is not decoded yet, and may be empty or malformed."""
+    """The COM_BINLOG_DUMP_GTID command, with which a replica requests all transactions outside
+    `gtid_set`. That set is still in binary form, and may be empty or malformed.
+    """
 
     file: str
     position: int
@@ -206,7 +221,7 @@ def _decode_query(reader: PayloadFieldReader, capabilities: Capability, charset:
 
 
 def _decode_sql_text(text: bytes, charset: int) -> str:
-    # Some clients end the text with a NUL.
+    # Remove a trailing NUL byte, which some MySQL clients append to the SQL text.
     text = text.removesuffix(b"\0")
     return text.decode("latin-1") if charset in LATIN1_CHARSETS else decode_utf8_lossy(text)
 
@@ -218,7 +233,9 @@ length byte, followed by that many bytes.
 
 
 def _skip_query_attributes(reader: PayloadFieldReader) -> None:
-    """Skip the attributes that may precede a query's text; they have no effect."""
+    """Read past the query attributes that precede the SQL text in a COM_QUERY packet. kingbus
+    ignores these attributes.
+    """
     count = reader.lenenc_int("number of query attributes")
     reader.lenenc_int("number of query attribute sets")
     if count == 0:
@@ -257,7 +274,9 @@ def _decode_register_replica(reader: PayloadFieldReader) -> RegisterReplica:
 
 
 def _decode_file_name(value: bytes) -> str:
-    """Decode a file name up to the first NUL. MySQL 5.6 pads it to its previous name's length."""
+    """Decode the binlog file name in a dump command, up to the first NUL byte. MySQL 5.6 replicas
+    pad the name to the length of the previous file name.
+    """
     return decode_utf8_lossy(value.partition(b"\0")[0])
 
 
@@ -328,7 +347,9 @@ def encode_dump(command: BinlogDump) -> bytes:
 
 
 def encode_dump_gtid(command: BinlogDumpGtid) -> bytes:
-    """Encode COM_BINLOG_DUMP_GTID."""
+    """Encode a COM_BINLOG_DUMP_GTID packet payload, which asks a source server for the transactions
+    outside the command's GTID set.
+    """
     name = command.file.encode()
     return (
         PayloadWriter()

@@ -1,12 +1,13 @@
-"""The compressed protocol: frames around the packets of a connection after the login.
+"""Implements MySQL's compressed protocol, which wraps a connection's packets in compressed frames
+after the login.
 
-A frame has seven header bytes (compressed length u24, number, plain length u24) and any part of the
-stream of packets. As in the server's `net_serv.cc`, a payload is one zlib stream or one zstd frame,
-and frames have separate numbers, which start at 0 with each command.
+A frame has a 7-byte header (compressed length, sequence number, uncompressed length) and carries
+any slice of the packet stream. As in MySQL's `net_serv.cc`, each payload is one zlib stream or one
+zstd frame, and frame sequence numbers restart at 0 with each command.
 
-zlib comes from ISA-L. At its first level it compresses about fifteen times as fast as the system's
-zlib, with the same size, which makes compressed dumps possible. It decompresses eight times as
-fast, which matters because a source's frame can have 16 MiB.
+zlib is provided by the ISA-L library. At level 1 it compresses about fifteen times as fast as the
+system's zlib to the same size, which makes compressed binlog streams practical. It decompresses
+eight times as fast, which matters because a source's frame can hold 16 MiB.
 """
 
 from collections.abc import Iterator
@@ -32,15 +33,18 @@ Compressing this much takes about half a millisecond, and larger frames do not c
 
 ZSTD_LEVEL_DEFAULT: Final = 3
 ZSTD_LEVEL_MAX: Final = 9
-"""The highest zstd level that is used. Clients may ask for up to 22, at which a single client would
-use a whole core for 2 MB/s. Frames do not show the level, so clients do not notice.
+"""The highest zstd level that kingbus uses for MySQL protocol compression. Clients may request up
+to 22, at which compressing 2 MB/s would occupy a whole core. Clients cannot tell that a lower level
+was used.
 """
 
 _ZLIB_LEVEL: Final = 1
 
 
 class Algorithm(Enum):
-    """How payloads are compressed; the values are MySQL's names."""
+    """The compression algorithms of the MySQL protocol. The values are the names used in MySQL's
+    `protocol_compression_algorithms`.
+    """
 
     ZLIB = "zlib"
     ZSTD = "zstd"
@@ -57,7 +61,9 @@ class Codec(Protocol):
     def compress(self, data: BytesLike) -> bytes: ...
 
     def decompress(self, data: bytes, size: int) -> bytes:
-        """Decompress exactly `size` bytes. Raises MalformedPacketError."""
+        """Decompress `data`, and raise MalformedPacketError if it is corrupt or does not yield
+        exactly `size` bytes.
+        """
         ...
 
 
@@ -71,8 +77,8 @@ class ZlibCodec:
     def decompress(self, data: bytes, size: int) -> bytes:
         stream = isal_zlib.decompressobj()
         try:
-            # Allow one byte more, because at the limit zlib would stop before the end of the
-            # stream.
+            # Set the output limit one byte above the expected size. With an exact limit, zlib would
+            # stop before it reads the end-of-stream marker.
             plain: bytes = stream.decompress(data, size + 1)
         except isal_zlib.error as error:  # type: ignore[misc]  # its stub says an instance
             raise MalformedPacketError(
@@ -94,7 +100,8 @@ class ZstdCodec:
 
     def decompress(self, data: bytes, size: int) -> bytes:
         try:
-            # Check the size in the zstd frame's header, which would otherwise override the limit.
+            # Check the content size that the zstd frame header declares. The library trusts that
+            # size over `bytes_max`, so a false header could bypass the memory limit.
             said = zstandard.frame_content_size(data)
             if said not in {-1, size}:
                 raise _wrong_size_error(size)
@@ -113,7 +120,9 @@ def _wrong_size_error(size: int) -> MalformedPacketError:
 
 
 def negotiated_algorithm(capabilities: Capability) -> Algorithm | None:
-    """Return the algorithm that both sides support, or None. zlib is preferred, as by MySQL."""
+    """Return the compression algorithm that the shared capability flags of client and server allow,
+    or None. Like MySQL, prefer zlib to zstd.
+    """
     if capabilities & Capability.COMPRESS:
         return Algorithm.ZLIB
     if capabilities & Capability.ZSTD_COMPRESSION_ALGORITHM:
@@ -122,14 +131,18 @@ def negotiated_algorithm(capabilities: Capability) -> Algorithm | None:
 
 
 def codec(algorithm: Algorithm, *, zstd_level: int = ZSTD_LEVEL_DEFAULT) -> Codec:
-    """Create a connection's codec. The client chooses the zstd level, up to ZSTD_LEVEL_MAX."""
+    """Create the zlib or zstd compressor for a MySQL connection. `zstd_level` is the level that the
+    client requested, and is capped at `ZSTD_LEVEL_MAX`.
+    """
     if algorithm is Algorithm.ZLIB:
         return ZlibCodec()
     return ZstdCodec(min(max(zstd_level, 1), ZSTD_LEVEL_MAX))
 
 
 def encode_frame(codec: Codec, plain: BytesLike, sequence: int) -> bytes:
-    """Encode up to 16 MiB - 1 bytes as one frame, compressed if that makes the frame smaller."""
+    """Wrap up to 16 MiB - 1 bytes in one frame of MySQL's compressed protocol. The data stays
+    uncompressed if it is very short, or if compression would not shrink it.
+    """
     size = len(plain)
     assert 0 < size <= PACKET_PAYLOAD_MAX
     if size >= COMPRESS_BYTES_MIN:
@@ -145,14 +158,18 @@ def _encode_frame_header(length: int, sequence: int, plain: int) -> bytes:
 
 
 def split_into_frames(data: BytesLike) -> Iterator[memoryview]:
-    """Split data into the contents of frames."""
+    """Split `data` into slices of at most `UNCOMPRESSED_FRAME_BYTES`, each of which becomes one
+    frame of MySQL's compressed protocol.
+    """
     view = memoryview(data)
     for start in range(0, len(view), UNCOMPRESSED_FRAME_BYTES):
         yield view[start : start + UNCOMPRESSED_FRAME_BYTES]
 
 
 class FrameReader:
-    """Decodes frames from received bytes."""
+    """Incrementally parses received bytes into the frames of MySQL's compressed protocol, and
+    decompresses each frame.
+    """
 
     __slots__ = ("_buffer", "_checks_numbers", "_codec", "_next")
 
@@ -170,13 +187,17 @@ class FrameReader:
         return self._next
 
     def feed(self, data: BytesLike) -> None:
-        """Append received bytes."""
+        """Add bytes from the network to the buffer from which `next_frame_content` reads compressed
+        frames.
+        """
         self._buffer += data
 
     def next_frame_content(self) -> bytes | None:
-        """Return the content of the next frame, or None while the frame is incomplete.
+        """Return the decompressed content of the next frame of MySQL's compressed protocol, or None
+        if that frame has not fully arrived.
 
-        Do not use the reader again after MalformedPacketError or PacketsOutOfOrderError.
+        Raises MalformedPacketError or PacketsOutOfOrderError, after which this reader must not be
+        used again.
         """
         buffer = self._buffer
         if len(buffer) < HEADER_SIZE:
@@ -184,7 +205,8 @@ class FrameReader:
         length = int.from_bytes(buffer[:3], "little")
         sequence = buffer[3]
         size = int.from_bytes(buffer[4:7], "little")
-        # Always accept the number 0, with which a new command begins.
+        # Accept the frame sequence number 0 at any time, because the numbering restarts with each
+        # new command.
         if self._checks_numbers and sequence not in {0, self._next}:
             raise PacketsOutOfOrderError(sequence, self._next)
         end = HEADER_SIZE + length

@@ -1,4 +1,6 @@
-"""Constants of the MySQL client/server protocol, with MySQL's names, and limits."""
+"""Defines the constants of the MySQL client/server protocol, such as capability flags and command
+codes, and the size limits that kingbus applies to packets.
+"""
 
 from enum import IntEnum, IntFlag
 
@@ -6,28 +8,32 @@ PROTOCOL_VERSION = 10
 """The only handshake version since MySQL 3.21."""
 
 LOGIN_PROBE_FILE_NAME = "kingbus-probe.000000"
-"""The binlog file name that a database server requests when kingbus only tests its login at the
-relay. No real binlog file has the number 0.
+"""A fake binlog file name that kingbus makes a MySQL server request, just to test whether that
+server can log in to kingbus as a replica. No real binlog file has the number 0.
 """
 
 SALT_SIZE = 20
-"""Bytes of random salt (the "scramble") in a greeting; both auth plugins use exactly these."""
+"""The length in bytes of the random challenge (MySQL's "scramble") in the server's handshake
+packet. `mysql_native_password` and `caching_sha2_password` both use this length.
+"""
 
 PACKET_PAYLOAD_MAX = 0xFFFFFF
 """The largest value of a packet's length field. A longer payload is split after this many bytes."""
 
 LOGIN_PAYLOAD_BYTES_MAX = (64 + 4) * 1024
-"""The largest payload that is buffered before the login: 64 KiB of connection attributes, which is
-MySQL's limit, plus names.
+"""The largest packet payload accepted from a client that has not logged in yet. It allows for
+MySQL's limit of 64 KiB of connection attributes, plus 4 KiB for the other handshake fields.
 """
 
 COMMAND_PAYLOAD_BYTES_MAX = 16 * 1024 * 1024
-"""The largest payload of a command: ten times as much as a dump command with 100,000 GTID intervals
-(1.6 MB) needs.
+"""The largest command packet accepted from a logged-in client. This is ten times the size of a
+COM_BINLOG_DUMP_GTID with 100,000 GTID intervals (1.6 MB).
 """
 
 ERROR_TEXT_BYTES_MAX = 511
-"""MYSQL_ERRMSG_SIZE without the final NUL; servers and clients use no more."""
+"""The maximum length of the message in a MySQL ERR packet, which is MYSQL_ERRMSG_SIZE minus the
+terminating NUL.
+"""
 
 CONNECTION_ATTRIBUTES_MAX = 128
 """The most connection attributes that are read; further ones are ignored. Clients send about
@@ -36,7 +42,9 @@ ten.
 
 
 class Capability(IntFlag):
-    """Capability flags. The low 16 bits come first in the greeting and its response."""
+    """The MySQL protocol's CLIENT_* capability flags, which server and client exchange during the
+    handshake. The low 16 bits are sent first.
+    """
 
     LONG_PASSWORD = 1 << 0
     FOUND_ROWS = 1 << 1
@@ -108,11 +116,15 @@ handshake is sent before the user is known.
 """
 
 SESSION_CAPABILITIES = Capability.FOUND_ROWS | Capability.IGNORE_SPACE | Capability.INTERACTIVE
-"""Capabilities that change what statements do, and are therefore passed on to the source."""
+"""The client capability flags that change the behavior of SQL statements. When kingbus forwards a
+client's queries to the source server, it sets the same flags on that connection.
+"""
 
 
 class Command(IntEnum):
-    """First byte of a command packet."""
+    """The MySQL protocol's COM_* command codes, which form the first byte of a client's command
+    packet.
+    """
 
     SLEEP = 0x00
     QUIT = 0x01
@@ -199,8 +211,9 @@ BINARY_VALUE_WIDTHS = {
     0x05: 8,
     0x06: 0,
 }
-"""Widths of binary protocol values by column type: integers, floats, year, null. All other values
-begin with their length."""
+"""The size in bytes of fixed-length values in MySQL's binary protocol, by column type code:
+integers, floats, YEAR and NULL. Values of all other types are prefixed with their length.
+"""
 NULL_BITMAP_OFFSET = 2
 """The number of unused bits at the start of a binary row's NULL bitmap."""
 
@@ -209,7 +222,9 @@ CHARSET_UTF8MB4 = 255
 """The id of the collation utf8mb4_0900_ai_ci, the default of MySQL 8 and 9."""
 
 LATIN1_CHARSETS = frozenset({5, 8, 15, 31, 47, 48, 49, 94})
-"""Collation ids of latin1. Text in all other character sets is read as UTF-8."""
+"""The ids of MySQL's latin1 collations. SQL text from clients with any other collation is decoded
+as UTF-8.
+"""
 
 CACHING_SHA2_PASSWORD = "caching_sha2_password"
 MYSQL_NATIVE_PASSWORD = "mysql_native_password"

@@ -10,8 +10,8 @@ from typing import Final
 from kingbus.errors import KingbusError
 
 _QUOTED_GTID_SET_CHARS_MAX: Final = 256
-"""The most characters of a GTID set in the middle of a message, of which clients keep only 511
-bytes.
+"""A GTID set that is quoted in the middle of an error message is cut to this many characters,
+because MySQL clients keep only the first 511 bytes of a message.
 """
 
 
@@ -27,7 +27,9 @@ class DumpStopReason(Enum):
 
 
 class MySQLError(KingbusError):
-    """An error for a MySQL client: number, SQLSTATE with five characters, text."""
+    """An error in the MySQL protocol's ERR packet format, with an error number, a five-character
+    SQLSTATE and a message.
+    """
 
     def __init__(
         self,
@@ -51,7 +53,9 @@ class MySQLError(KingbusError):
 
 
 class ProtocolError(MySQLError):
-    """The peer violated the protocol. Send it this error and close the connection."""
+    """The other side of a connection violated the MySQL protocol. The handler should send this
+    error and close the connection.
+    """
 
 
 class BadHandshakeError(ProtocolError):
@@ -72,7 +76,9 @@ class MalformedPacketError(ProtocolError):
 
 
 class PacketTooLargeError(ProtocolError):
-    """A packet is longer than this phase of the connection allows."""
+    """MySQL error 1153: a packet exceeds the size limit that applies to the connection, which is
+    smaller before the login than after it.
+    """
 
     def __init__(self, size: int, limit: int) -> None:
         super().__init__(
@@ -83,7 +89,9 @@ class PacketTooLargeError(ProtocolError):
 
 
 class TooManyServersError(ProtocolError):
-    """Error 1236, which stops a replica whose GTID set names too many servers."""
+    """MySQL error 1236: the GTID set in a replica's binlog request has more server UUIDs and tags
+    than kingbus accepts.
+    """
 
     def __init__(self, limit: int) -> None:
         super().__init__(
@@ -103,7 +111,7 @@ class MemoryExceededError(ProtocolError):
 
 
 class PacketsOutOfOrderError(ProtocolError):
-    """A packet's sequence number is not the next one."""
+    """MySQL error 1156: a received packet does not have the expected sequence number."""
 
     def __init__(self, got: int, expected: int) -> None:
         super().__init__(
@@ -139,8 +147,8 @@ def access_denied(user: str, host: str, *, using_password: bool) -> MySQLError:
 
 
 def access_denied_to_database(user: str, host: str, database: str) -> MySQLError:
-    """Build error 1044 for a database that does not exist or is not allowed, without saying
-    which.
+    """Build MySQL error 1044 for a database that does not exist or that the user may not access.
+    The message does not reveal which of the two applies.
     """
     return MySQLError(
         1044,
@@ -181,20 +189,22 @@ def unsupported_auth_error() -> MySQLError:
 
 
 def server_shutdown() -> MySQLError:
-    """Build error 1053: this node is stopping."""
+    """Build MySQL error 1053, "Server shutdown in progress", for clients of a kingbus node that is
+    shutting down.
+    """
     return MySQLError(1053, "08S01", "Server shutdown in progress")
 
 
 def installing_snapshot_error() -> MySQLError:
-    """Build error 1105 for a node that installs a snapshot. Unlike 1236, it makes a replica
-    retry.
+    """Build MySQL error 1105 for a client that cannot be served while this node installs a Raft
+    snapshot. A replica retries after error 1105, whereas error 1236 would stop it.
     """
     return MySQLError(1105, "HY000", "This relay node is installing a snapshot, try again later")
 
 
 def node_catching_up_error() -> MySQLError:
-    """Build error 1105 for a node that is catching up. Clients would take 1045 for a wrong
-    password.
+    """Build MySQL error 1105 for a login that cannot be checked yet, because this node is still
+    catching up with the cluster. The usual error 1045 would wrongly suggest a bad password.
     """
     return MySQLError(1105, "HY000", "This relay node is catching up, try again later")
 
@@ -241,12 +251,16 @@ def syntax_error(near: str, line: int = 1) -> MySQLError:
 
 
 def not_supported_error(what: str) -> MySQLError:
-    """Build error 1235 for something that is valid in MySQL, but not supported by a relay."""
+    """Build MySQL error 1235 for a statement or feature `what` that is valid in MySQL, but that
+    kingbus does not implement.
+    """
     return MySQLError(1235, "42000", f"This version of MySQL doesn't yet support '{what[:80]}'")
 
 
 def relay_has_no_tables_error(what: str) -> MySQLError:
-    """Build error 1235 for a query for data, with a message that explains what a relay is."""
+    """Build MySQL error 1235 for a query or program that needs table data. The message explains
+    that kingbus stores only binlogs, and how to forward queries to the source.
+    """
     return MySQLError(
         1235,
         "42000",
@@ -257,13 +271,15 @@ def relay_has_no_tables_error(what: str) -> MySQLError:
 
 
 def table_filter_denied_error(what: str) -> MySQLError:
-    """Build error 1227 for a statement that would show tables outside the user's `--tables`."""
+    """Build MySQL error 1227 for a statement that is refused because the user may see only certain
+    tables (`--tables`), and the result could reveal other tables.
+    """
     return MySQLError(1227, "42000", f"{what} is refused for a user with --tables")
 
 
 def source_unavailable_error(reason: str) -> MySQLError:
-    """Build error 1429 for a source that cannot be reached. The SQLSTATE makes drivers try
-    again.
+    """Build MySQL error 1429 for a statement that cannot be forwarded because the source server is
+    unreachable. Its SQLSTATE 08S01 makes drivers retry.
     """
     return MySQLError(
         1429, "08S01", f"The relay cannot pass this statement to its source: {reason}"
@@ -271,7 +287,9 @@ def source_unavailable_error(reason: str) -> MySQLError:
 
 
 def source_login_refused_error(user: str, reason: str) -> MySQLError:
-    """Build error 1045 for the source's refusal of the account that runs a user's statements."""
+    """Build MySQL error 1045 for a statement that cannot be forwarded, because the source server
+    rejects the login of `user`, the account configured with `--queries-as`.
+    """
     return MySQLError(
         1045,
         "28000",
@@ -282,13 +300,15 @@ def source_login_refused_error(user: str, reason: str) -> MySQLError:
 
 
 def source_session_ended_error(reason: str) -> MySQLError:
-    """Build error 1152, an aborted connection, for a lost session on the source."""
+    """Build MySQL error 1152 (aborted connection) for a client whose statements are forwarded to
+    the source server, when the connection to that server is lost.
+    """
     return MySQLError(1152, "08S01", f"The session at the source has ended: {reason}")
 
 
 def work_limit_exceeded_error(of: str, limit: int) -> MySQLError:
-    """Build error 3170, which MySQL uses for memory limits, for a statement that needs too much
-    work.
+    """Build MySQL error 3170 (capacity exceeded) for an SQL statement whose evaluation takes more
+    than `limit` steps. MySQL itself uses this number for memory limits.
     """
     return MySQLError(
         3170,
@@ -345,7 +365,9 @@ def wrong_parameter_count(name: str) -> MySQLError:
 
 
 def result_too_large(of: str, limit: int) -> MySQLError:
-    """Build error 1301 for a result that is too long. MySQL returns NULL with this as a warning."""
+    """Build MySQL error 1301 for an SQL function `of` whose result exceeds `limit` bytes. MySQL
+    itself returns NULL in this case, and reports 1301 only as a warning.
+    """
     return MySQLError(
         1301,
         "HY000",
@@ -383,7 +405,9 @@ def invalid_account_host_error(reason: str) -> MySQLError:
 
 
 def duplicate_option_error(option: str) -> MySQLError:
-    """Build error 1225 for an option of REQUIRE that is given twice."""
+    """Build MySQL error 1225 for a TLS option, such as SUBJECT, that appears twice in the REQUIRE
+    clause of CREATE USER or ALTER USER.
+    """
     return MySQLError(1225, "HY000", f"Option '{option}' used twice in statement")
 
 
@@ -404,7 +428,9 @@ def host_too_long(host: str) -> MySQLError:
 
 
 def empty_require_option_error(option: str) -> MySQLError:
-    """Build error 1210 for REQUIRE SUBJECT '' and similar options, which would require nothing."""
+    """Build MySQL error 1210 for an empty value in an account's REQUIRE clause, such as REQUIRE
+    SUBJECT ''. An empty value would not restrict the client's certificate at all.
+    """
     return MySQLError(1210, "HY000", f"Incorrect arguments to REQUIRE {option}: it is empty")
 
 
@@ -437,14 +463,18 @@ def no_such_grant(user: str, host: str) -> MySQLError:
 
 
 def password_policy_error() -> MySQLError:
-    """Build error 1819 for a password that cannot be stored."""
+    """Build MySQL error 1819 (password policy) for a new password that is empty, too long, or
+    contains a NUL byte.
+    """
     return MySQLError(
         1819, "HY000", "Your password does not satisfy the current policy requirements"
     )
 
 
 def no_such_channel(channel: str) -> MySQLError:
-    """Build error 3074 for an unknown channel."""
+    """Build MySQL error 3074 for a statement that names a replication channel that does not
+    exist.
+    """
     return MySQLError(3074, "HY000", f"Replica channel '{channel[:64]}' does not exist.")
 
 
@@ -459,7 +489,9 @@ def no_source_configured_error() -> MySQLError:
 
 
 def receiver_running_error() -> MySQLError:
-    """Build error 3021 for CHANGE REPLICATION SOURCE while the receiver runs."""
+    """Build MySQL error 3021 for a CHANGE REPLICATION SOURCE statement that arrives while kingbus
+    is still replicating from its source.
+    """
     return MySQLError(
         3021,
         "HY000",
@@ -469,7 +501,9 @@ def receiver_running_error() -> MySQLError:
 
 
 def replication_running_error() -> MySQLError:
-    """Build error 3081 for RESET REPLICA while the receiver runs."""
+    """Build MySQL error 3081 for a RESET REPLICA statement that arrives while kingbus is still
+    replicating from its source.
+    """
     return MySQLError(
         3081,
         "HY000",
@@ -507,18 +541,22 @@ def malformed_gtid_set(text: str) -> MySQLError:
 
 
 def malformed_gtid_encoding() -> MySQLError:
-    """Build error 1773: the GTID set of a dump command cannot be decoded, or its field is empty."""
+    """Build MySQL error 1773 for a COM_BINLOG_DUMP_GTID whose binary GTID set is malformed or has
+    zero length.
+    """
     return MySQLError(1773, "HY000", "Malformed GTID set encoding.")
 
 
 def fatal_dump_error(text: str, stop: DumpStopReason | None = None) -> MySQLError:
-    """Build error 1236 with this text. It is the only error that stops a replica for good."""
+    """Build MySQL error 1236 (fatal error reading the binlog) with `text`. A replica stops
+    replicating after this error, instead of reconnecting.
+    """
     return MySQLError(1236, "HY000", text, stop=stop)
 
 
 def gap_reached_error(missing: str, following: str, *, by_position: bool) -> MySQLError:
-    """Build error 1236 for a replica that has reached a gap in the log: transactions that the relay
-    never received, and whose loss an operator has accepted.
+    """Build MySQL error 1236 for a replica whose next transactions, `missing`, never reached
+    kingbus, because an operator accepted their loss with `kingbus source accept-gap`.
     """
     then = f"attach it at {following}, position 4" if by_position else "start it again"
     return fatal_dump_error(
@@ -530,8 +568,9 @@ def gap_reached_error(missing: str, following: str, *, by_position: bool) -> MyS
 
 
 def new_gap_reconnect_error() -> MySQLError:
-    """Build error 1105 for a gap in the log that appeared during the dump. The replica then
-    reconnects with its current GTID set, which may already include the missing transactions.
+    """Build MySQL error 1105, which makes a replica reconnect, when an operator accepts the loss of
+    some transactions while the replica is streaming. The replica then sends its current GTID set,
+    which shows whether it already has those transactions.
     """
     return internal_error(
         "A gap was accepted since this dump began: the relay has skipped lost transactions; "
@@ -540,20 +579,25 @@ def new_gap_reconnect_error() -> MySQLError:
 
 
 def channel_removed_error(reason: str) -> MySQLError:
-    """Build error 1236: the channel that the replica reads is gone for good."""
+    """Build MySQL error 1236 for a replica whose replication channel has been removed from
+    kingbus.
+    """
     return fatal_dump_error(
         f"The relay has nothing more to send, because the replica's channel is gone: {reason}"
     )
 
 
 ERROR_MESSAGE_CHARS_MAX: Final = 512
-"""MySQL's limit for a message (MYSQL_ERRMSG_SIZE). GTID sets that do not fit are left out."""
+"""MySQL's maximum length of an error message (MYSQL_ERRMSG_SIZE). As in MySQL, the error about
+purged binlogs omits its GTID sets if they would exceed this length.
+"""
 
 
 def required_gtids_purged_error(replica_set: str, missing: str) -> MySQLError:
-    """Build error 1236: the replica lacks transactions that were purged.
+    """Build MySQL error 1236 for a replica that needs the purged transactions `missing`.
+    `replica_set` is the GTID set that the replica sent.
 
-    The sets are given on one line, and the message has one line per server, as MySQL's does.
+    Like MySQL, the message puts each server UUID of these sets on its own line.
     """
     replica_set, missing = replica_set.replace(",", ",\n"), missing.replace(",", ",\n")
     text = (
@@ -575,9 +619,10 @@ def required_gtids_purged_error(replica_set: str, missing: str) -> MySQLError:
 
 
 def replica_has_more_gtids_error(extra: str) -> MySQLError:
-    """Build error 1236: the replica has GTIDs of the source that the source does not have.
+    """Build MySQL error 1236 for a replica that has the GTIDs `extra`, which carry the source's
+    UUID but are unknown to the source.
 
-    The set is put in the middle of MySQL's message, because clients cut off the end.
+    The GTIDs are inserted near the start of MySQL's long message, because clients truncate its end.
     """
     shown = (
         extra
@@ -598,8 +643,8 @@ def replica_has_more_gtids_error(extra: str) -> MySQLError:
 
 
 def same_server_id_error(server_id: int, file: str) -> MySQLError:
-    """Build error 1236 for a replica with the source's server id, which would skip its
-    transactions.
+    """Build MySQL error 1236 for a replica that has the same server_id as the server that wrote the
+    binlog `file`. Such a replica would silently skip that server's transactions.
     """
     return fatal_dump_error(
         f"The replica has server_id {server_id}, like the server that wrote '{file}', and would "
@@ -608,8 +653,8 @@ def same_server_id_error(server_id: int, file: str) -> MySQLError:
 
 
 def same_server_uuid_error(uuid: str) -> MySQLError:
-    """Build error 1236 for a replica with the source's uuid: a copy of the source, or the
-    source.
+    """Build MySQL error 1236 for a replica that has the source's server_uuid, which means that it
+    is a clone of the source or the source itself.
     """
     return fatal_dump_error(
         f"The replica has server_uuid {uuid}, like the source that this relay pulls from. If it is "
@@ -618,7 +663,9 @@ def same_server_uuid_error(uuid: str) -> MySQLError:
 
 
 def replica_ahead_retry_error() -> MySQLError:
-    """Build error 1105: the replica is ahead of a relay that may still be behind its source."""
+    """Build MySQL error 1105 for a replica that has transactions that kingbus lacks, while kingbus
+    may still receive them from the source. This error makes the replica retry.
+    """
     return internal_error(
         "The replica has more transactions than this relay, which has not received yet all "
         "transactions of its source; try again later"
@@ -659,7 +706,9 @@ def ambiguous_file_name_error(name: str, rising_name: str) -> MySQLError:
 def dump_replaced_error(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
-    """Build error 1236 for a dump that a newer dump of the same replica has replaced."""
+    """Build MySQL error 1236 to end a replica's old binlog stream, after a replica with the same
+    server UUID or id has connected again.
+    """
     return fatal_dump_error(
         "A replica with the same server_uuid/server_id as this replica has connected to the "
         f"source; the first event '{first_file}' at {first_position}, the last event read from "
@@ -671,8 +720,8 @@ def dump_replaced_error(
 def mariadb_dump_replaced_error(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
-    """Build MariaDB's error 4052 for a dump that a newer dump with the same server id has
-    replaced.
+    """Build MariaDB error 4052 to end a replica's old binlog stream, after a replica with the same
+    server id has connected again.
     """
     return MySQLError(
         4052,
@@ -693,7 +742,9 @@ def mariadb_gtid_purged_error() -> MySQLError:
 
 
 def mariadb_gtid_not_in_log_error(gtid: str) -> MySQLError:
-    """Build MariaDB's error 1236 for a replica that is ahead of the log."""
+    """Build MariaDB's error 1236 for a replica that asks to start from `gtid`, which is newer than
+    any transaction in the stored binlogs.
+    """
     return fatal_dump_error(
         f"Error: connecting slave requested to start from GTID {gtid}, which is not in the "
         "master's binlog",
@@ -702,7 +753,9 @@ def mariadb_gtid_not_in_log_error(gtid: str) -> MySQLError:
 
 
 def mariadb_gtid_missing_error(gtid: str) -> MySQLError:
-    """Build MariaDB's error 1236 for a replica in strict mode whose GTID is in a gap of the log."""
+    """Build MariaDB's error 1236 for a replica with `gtid_strict_mode` whose start `gtid` is
+    missing from the binlog, although lower and higher sequence numbers exist.
+    """
     return fatal_dump_error(
         f"The binlog on the master is missing the GTID {gtid} requested by the slave (even though "
         "both a prior and a subsequent sequence number does exist), and GTID strict mode is enabled"
@@ -710,8 +763,8 @@ def mariadb_gtid_missing_error(gtid: str) -> MySQLError:
 
 
 def mariadb_diverged_error(gtid: str) -> MySQLError:
-    """Build MariaDB's error 1236 for a replica that is not ahead, but whose GTID the log never
-    had.
+    """Build MariaDB's error 1236 for a replica that has diverged: its start `gtid` is not in the
+    binlog, although the binlog has higher sequence numbers.
     """
     return fatal_dump_error(
         f"Error: connecting slave requested to start from GTID {gtid}, which is not in the "
@@ -725,7 +778,9 @@ def mariadb_diverged_error(gtid: str) -> MySQLError:
 def next_log_not_found(
     first_file: str, first_position: int, last_file: str, last_position: int
 ) -> MySQLError:
-    """Build error 1236 for a log that was purged during the dump, with the dump's position."""
+    """Build MySQL error 1236 for a replica whose next binlog file was purged while it was
+    streaming. The message names the stream's first and last file and position.
+    """
     return fatal_dump_error(
         f"could not find next log; the first event '{first_file}' at {first_position}, the last "
         f"event read from './{last_file}' at {last_position}, the last byte read from "
@@ -735,24 +790,30 @@ def next_log_not_found(
 
 
 def unknown_dump_file() -> MySQLError:
-    """Build error 1236 for a dump that asks for an unknown file."""
+    """Build MySQL error 1236 for a replica that requests a binlog file that does not exist."""
     return fatal_dump_error("Could not find first log file name in binary log index file")
 
 
 def position_before_first_event() -> MySQLError:
-    """Build error 1236 for a dump position inside the file's magic number."""
+    """Build MySQL error 1236 for a replica that requests a binlog position below 4, which is before
+    the file's first event.
+    """
     return fatal_dump_error("Client requested source to start replication from position < 4")
 
 
 def position_past_end_error() -> MySQLError:
-    """Build error 1236 for a dump position past the end of the file."""
+    """Build MySQL error 1236 for a replica that requests a position beyond the end of the binlog
+    file.
+    """
     return fatal_dump_error(
         "Client requested source to start replication from position > file size"
     )
 
 
 def position_inside_event(file: str, start: int, position: int) -> MySQLError:
-    """Build error 1236 for a dump position that is not the start of an event."""
+    """Build MySQL error 1236 for a replica that requests a binlog position in the middle of an
+    event.
+    """
     return fatal_dump_error(
         "binlog truncated in the middle of event; consider out of disk space on source; the first "
         f"event '{file}' at {start}, the last event read from './{file}' at {position}, the last "
@@ -761,8 +822,8 @@ def position_inside_event(file: str, start: int, position: int) -> MySQLError:
 
 
 def checksum_unsupported_error(file: str, start: int, position: int) -> MySQLError:
-    """Build error 1236: the events have checksums, and the client did not say that it knows
-    them.
+    """Build MySQL error 1236 for a replica that has not declared support for event checksums,
+    although the binlog events have checksums.
     """
     return fatal_dump_error(
         "Replica can not handle replication events with the checksum that source is configured to "
@@ -772,7 +833,9 @@ def checksum_unsupported_error(file: str, start: int, position: int) -> MySQLErr
 
 
 def gtid_mode_not_on(mode: str) -> MySQLError:
-    """Build error 1236 for a dump by GTID of a log that has no GTIDs."""
+    """Build MySQL error 1236 for a replica that uses GTID auto-positioning although the source's
+    GTID_MODE is not ON.
+    """
     return fatal_dump_error(
         "The replication sender thread cannot start in AUTO_POSITION mode: this server has "
         f"GTID_MODE = {mode} instead of ON."

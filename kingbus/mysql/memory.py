@@ -1,7 +1,8 @@
-"""Limits the memory that all clients of this process use together.
+"""Enforces one limit on the total memory that all MySQL client connections of this process use.
 
-Incomplete packets, unsent answers, variables and prepared statements each have a `Share` of it. The
-limits for a single connection are where these are stored.
+A connection reserves memory through a `Share` object for its incomplete packets, unsent responses,
+variables and prepared statements. Per-connection limits are enforced separately, by the code that
+stores that data.
 """
 
 import sys
@@ -23,7 +24,9 @@ def text_memory_size(text: str) -> int:
 
 
 def value_memory_size(value: object) -> int:
-    """Return the size of a variable's value. Only texts count, since only they can be large."""
+    """Return how many bytes the value of an SQL variable counts towards the client memory limit.
+    Only strings count, because other values are small.
+    """
     return text_memory_size(value) if isinstance(value, str) else 0
 
 
@@ -47,7 +50,9 @@ class ClientMemory:
 
 
 SHARED_CLIENT_MEMORY: Final = ClientMemory()
-"""The memory account that all binlog servers of this process share."""
+"""The process-wide counter that limits the total memory of all MySQL client connections, across all
+listening ports.
+"""
 
 
 class Share:
@@ -62,8 +67,8 @@ class Share:
         self.held = 0
 
     def set_reserved_bytes(self, size: int) -> None:
-        """Set the number of bytes that this client uses for this purpose. Raises
-        MemoryExceededError, and changes nothing, if all clients together would exceed the limit.
+        """Change this client's memory reservation to `size` bytes. Raises MemoryExceededError, and
+        keeps the old reservation, if all clients together would exceed the memory limit.
         """
         if size != self.held:
             self._memory.update_usage(self.held, size)

@@ -1,8 +1,9 @@
-"""Encodes and decodes the messages of the login, and the generic responses OK, ERR and EOF.
+"""Encodes and decodes the MySQL protocol's handshake packets, and the generic OK, ERR and EOF
+responses.
 
-Follows the manual's "Connection Phase Packets" and "Generic Response Packets", and real clients
-where they differ: a handshake response is read by the client's own flags, and its last parts may be
-missing.
+The formats follow the MySQL manual's "Connection Phase Packets" and "Generic Response Packets".
+Where real clients differ, they take precedence: a handshake response is parsed according to the
+client's own capability flags, and its last fields may be missing.
 """
 
 from collections.abc import Mapping
@@ -93,14 +94,16 @@ class Greeting:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SslRequest:
-    """The client wants to start TLS before it sends its user name."""
+    """The MySQL protocol's SSLRequest packet, with which a client asks to switch to TLS before it
+    sends its user name.
+    """
 
     capabilities: Capability
     max_packet_size: int
     charset: int
 
     def encode(self) -> bytes:
-        """Encode the request as a payload of 32 bytes."""
+        """Encode this SSLRequest as its fixed 32-byte MySQL packet payload."""
         return (
             PayloadWriter()
             .uint(4, self.capabilities)
@@ -113,10 +116,11 @@ class SslRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HandshakeResponse:
-    """The client's response to the greeting (HandshakeResponse41).
+    """A MySQL client's login packet (HandshakeResponse41).
 
-    `capabilities` are all those of the client, even if they were not offered. `auth_response` is
-    the scramble for `auth_plugin`, which is "" if the client has no PLUGIN_AUTH.
+    `capabilities` holds all of the client's flags, including flags that the server did not offer.
+    `auth_response` is the password proof computed by the plugin `auth_plugin`, which is "" if the
+    client lacks the PLUGIN_AUTH capability.
     """
 
     capabilities: Capability
@@ -131,7 +135,9 @@ class HandshakeResponse:
     """The zstd level that the client asks for; 0 if it sends none, or does not know zstd."""
 
     def encode(self) -> bytes:
-        """Encode the response as a payload, in the form that `capabilities` require."""
+        """Encode this handshake response as a MySQL packet payload. The flags in `capabilities`
+        decide which optional fields are included.
+        """
         writer = (
             PayloadWriter()
             .uint(4, self.capabilities)
@@ -216,7 +222,9 @@ def _read_auth_response(reader: PayloadFieldReader, capabilities: Capability) ->
 
 
 def _read_connection_attributes(reader: PayloadFieldReader) -> dict[str, str]:
-    """Read the connection attributes, up to the first one that cannot be decoded."""
+    """Read the key-value connection attributes from a client's handshake response. If an attribute
+    is malformed, return the attributes before it instead of failing.
+    """
     attributes: dict[str, str] = {}
     try:
         inner = PayloadFieldReader(reader.lenenc_bytes("connection attributes"))
@@ -235,7 +243,9 @@ def encode_ok(
     warnings: int = 0,
     info: str = "",
 ) -> bytes:
-    """Encode an OK packet without session tracking. `info` is sent with its length before it."""
+    """Encode a MySQL OK packet without session state information. A non-empty `info` message is
+    appended as a length-encoded string.
+    """
     packet = (
         PayloadWriter()
         .raw(b"\x00")
@@ -248,12 +258,16 @@ def encode_ok(
 
 
 def encode_prepare_ok(statement_id: int) -> bytes:
-    """Encode the response to COM_STMT_PREPARE, without parameters. Columns come with the rows."""
+    """Encode the OK response to COM_STMT_PREPARE. It declares no parameters and no columns, because
+    the column definitions are sent when the statement is executed.
+    """
     return PayloadWriter().raw(b"\x00").uint(4, statement_id).raw(bytes(7)).finish()
 
 
 def encode_eof(status: ServerStatus = ServerStatus.AUTOCOMMIT) -> bytes:
-    """Encode an EOF packet of 5 bytes, which ends a non-blocking dump or an old client's result."""
+    """Encode a 5-byte MySQL EOF packet. It ends a non-blocking binlog dump, or a result set for a
+    client without CLIENT_DEPRECATE_EOF.
+    """
     return PayloadWriter().raw(b"\xfe").uint(2, 0).uint(2, status).finish()
 
 
@@ -263,9 +277,10 @@ def encode_result_end(status: ServerStatus = ServerStatus.AUTOCOMMIT) -> bytes:
 
 
 def encode_err(error: MySQLError, *, with_sqlstate: bool = True) -> bytes:
-    """Encode an ERR packet. The text is cut at 511 bytes, between characters.
+    """Encode a MySQL ERR packet, truncating the message to 511 bytes at a character boundary.
 
-    `with_sqlstate` is False only before the greeting, when a client cannot yet know the 4.1 form.
+    Pass `with_sqlstate=False` only for an error that is sent instead of the handshake, when the
+    client does not yet expect the SQLSTATE field.
     """
     text = error.message.encode("utf-8", errors="replace")[:ERROR_TEXT_BYTES_MAX]
     text = text.decode("utf-8", errors="ignore").encode()
@@ -303,5 +318,7 @@ def encode_auth_switch(plugin: str, salt: bytes) -> bytes:
 
 
 def encode_auth_more_data(data: bytes) -> bytes:
-    """Encode plugin data that the server sends in the middle of authentication."""
+    """Encode a MySQL AuthMoreData packet, with which the server sends plugin-specific `data`, such
+    as its RSA public key, during authentication.
+    """
     return b"\x01" + data

@@ -1,7 +1,8 @@
-"""Splits payloads into packets and joins them again.
+"""Implements the MySQL protocol's packet framing: splits payloads into packets, and reassembles
+received packets up to a size limit.
 
-A packet has four header bytes (length u24, sequence number). Payloads of 16 MiB - 1 and more are
-split; an empty packet follows an exact multiple. Also limits how much is buffered.
+A packet's header has a 3-byte length and a 1-byte sequence number. A payload of 16 MiB - 1 bytes or
+more spans several packets, and an exact multiple of that size is followed by an empty packet.
 """
 
 from dataclasses import dataclass
@@ -14,15 +15,17 @@ HEADER_SIZE = 4
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Packet:
-    """A complete payload; `sequence` is the number of its last packet."""
+    """A complete MySQL protocol payload, reassembled from one or more packets. `sequence` is the
+    sequence number of the last of those packets.
+    """
 
     sequence: int
     payload: bytes
 
 
 def encode_payload(payload: bytes, sequence: int) -> tuple[bytes, int]:
-    """Split a payload into packets numbered from `sequence`, and return them with the next
-    number.
+    """Frame `payload` as one or more MySQL packets whose sequence numbers start at `sequence`.
+    Return the bytes to send and the next sequence number.
     """
     if len(payload) < PACKET_PAYLOAD_MAX:
         header = len(payload).to_bytes(3, "little") + bytes((sequence & 0xFF,))
@@ -38,9 +41,11 @@ def encode_payload(payload: bytes, sequence: int) -> tuple[bytes, int]:
 
 
 class PacketReader:
-    """Joins packets to payloads from received bytes.
+    """Incrementally parses received bytes into MySQL packets, and reassembles payloads that span
+    several packets.
 
-    Checks each sequence number and length as soon as the header has arrived.
+    A wrong sequence number or an excessive length is detected as soon as the packet's header
+    arrives.
     """
 
     __slots__ = ("_buffer", "_parts", "_parts_size", "expected_sequence", "payload_bytes_max")
@@ -53,7 +58,7 @@ class PacketReader:
         self.expected_sequence = expected_sequence
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
-        """Append received bytes."""
+        """Add bytes from the network to the buffer from which `next_packet` reads MySQL packets."""
         self._buffer += data
 
     @property
@@ -63,13 +68,16 @@ class PacketReader:
 
     @property
     def has_partial_packet(self) -> bool:
-        """Whether an incomplete packet was received."""
+        """Whether the buffer holds received bytes that `next_packet` has not yet returned as a
+        complete payload.
+        """
         return bool(self._buffer or self._parts)
 
     def next_packet(self) -> Packet | None:
-        """Return the next payload, or None while it is incomplete.
+        """Return the next complete MySQL payload, or None if it has not fully arrived.
 
-        Do not use the reader again after PacketsOutOfOrderError or PacketTooLargeError.
+        Raises PacketsOutOfOrderError or PacketTooLargeError, after which this reader must not be
+        used again.
         """
         while len(self._buffer) >= HEADER_SIZE:
             length = int.from_bytes(self._buffer[:3], "little")

@@ -1,10 +1,9 @@
-"""Recognizes programs by the attributes that they send when they log in.
+"""Identifies MySQL client programs by the connection attributes that they send at login.
 
-Programs that copy a server's tables, such as mysqldump, are refused. A relay has no tables, so such
-a program would end without an error, and its empty copy would claim the relay's whole GTID set. A
-replica made from that copy would lack all data. Programs that do not send their name are refused at
-the first statement that only they use; see `sql.statements`. Users whose statements pass through
-may use them all.
+Backup programs such as mysqldump are refused. kingbus has no tables, so they would produce an empty
+backup that claims the whole GTID set, and a replica restored from it would lack all data. Backup
+programs that send no name are caught by their typical statements; see `sql.statements`. Users whose
+queries are forwarded to the source (`--queries-as`) may use any program.
 """
 
 import hashlib
@@ -41,16 +40,19 @@ def is_command_line_client(attributes: Mapping[str, str]) -> bool:
 
 
 def backup_program_refusal(attributes: Mapping[str, str]) -> MySQLError | None:
-    """Return the error for a program that copies tables, or None if the client may log in."""
+    """Return the error that refuses the login if the connection attributes name a backup program
+    such as mysqldump. Return None for any other client.
+    """
     program = _program_name(attributes)
     return relay_has_no_tables_error(program) if program in BACKUP_PROGRAM_NAMES else None
 
 
 def replica_identifier(attributes: Mapping[str, str], host: str) -> str:
-    """Return an identifier that all connections of one replica's replication channel share.
+    """Return an identifier that is the same for all connections of one replica's replication
+    channel, hashed from its host, process id and channel name.
 
-    The uuid cannot be used, because the replica's monitor connection sends none. Replicas in
-    containers behind one address get the same identifier.
+    The server UUID cannot be used, because the replica's connection-failover monitor does not send
+    it. Replicas in containers behind one IP address may get the same identifier.
     """
     process = attributes.get("_pid", ""), attributes.get("_client_replication_channel_name", "")
     return hashlib.blake2s(repr((host, *process)).encode(), digest_size=8).hexdigest()
@@ -68,8 +70,8 @@ def percona_toolkit_process_id(attributes: Mapping[str, str]) -> str:
 
 
 def is_server(attributes: Mapping[str, str]) -> bool:
-    """Return whether the client may be a MySQL or MariaDB server. Before 5.7 MySQL sends no
-    name.
+    """Return whether the connection attributes suggest that the client is a MySQL or MariaDB
+    server. A missing `program_name` is accepted, because MySQL before 5.7 does not send it.
     """
     name = attributes.get("program_name", "mysqld")
     return attributes.get("_client_name") == "libmysql" and name in {"mysqld", "mariadbd"}

@@ -37,7 +37,9 @@ class RawColumn:
     names: list[bytes]
     fixed_length_fields: bytes
     wide_charset: Charset | None
-    """The character set of the column's names if that is a wide one, such as UTF-16; else None."""
+    """The character set in which the server encoded this column's names, if that is UTF-16, UTF-32
+    or UCS-2. Otherwise None.
+    """
     has_wide_values: bool = False
 
     @classmethod
@@ -85,8 +87,8 @@ class RawColumn:
 
     @property
     def binary_value_width(self) -> int:
-        """The fixed size of the column's values in a binary row; 0 if each value has its own
-        length.
+        """The size in bytes of this column's values in MySQL's binary row format, or 0 if the
+        values are prefixed with their length.
         """
         return BINARY_VALUE_WIDTHS.get(self.fixed_length_fields[_COLUMN_TYPE_OFFSET], 0)
 
@@ -107,7 +109,9 @@ class RawResult:
 
     @classmethod
     def decode(cls, payloads: Sequence[bytes], *, binary: bool) -> Self | None:
-        """Decode the packets of an answer; None if it is OK. Raises MalformedPacketError."""
+        """Parse the packets of a MySQL server's response as a result set. Return None if the
+        response is an OK packet, and raise MalformedPacketError if it is invalid.
+        """
         count = PayloadFieldReader(payloads[0]).lenenc_int("number of columns")
         if not count:
             return None

@@ -32,8 +32,8 @@ WIDE_CHARSETS: Final = (
     Charset("utf16le", 56, 4, "utf-16-le"),
     Charset("ucs2", 35, 2, "utf-16-be"),
 )
-"""The character sets in which even ASCII takes several bytes. Servers accept no statements in
-them.
+"""The MySQL character sets in which even ASCII characters take several bytes. MySQL allows them for
+results, but not for the text of statements.
 """
 _SUPPORTED_CHARSETS: Final = (
     UTF8,
@@ -55,7 +55,9 @@ to. Such clients get UTF-8, and the column definitions declare UTF-8.
 """
 KNOWN_CHARSET_NAMES: Final = frozenset((*CHARSET_BY_NAME, *_UNCONVERTED_CHARSET_NAMES.split()))
 COLUMN_CATALOG_NAME: Final = "def"
-"""The first name in every column definition. Servers convert it like any other text."""
+"""The catalog name, which is the first field of every MySQL column definition and is always "def".
+Servers encode it in `character_set_results`, like other text.
+"""
 CHARSET_BY_ENCODED_CATALOG: Final = {
     each.encode(COLUMN_CATALOG_NAME): each for each in reversed(WIDE_CHARSETS)
 }

@@ -1,7 +1,7 @@
-"""Result sets: column definitions and rows.
+"""Encodes the column definitions and rows of result sets that kingbus sends to MySQL clients.
 
-Rows are text or, for prepared statements, binary. The set ends with EOF packets, or with one OK
-packet for clients with DEPRECATE_EOF.
+Rows use the text protocol, or the binary protocol for prepared statements. A result set ends with
+an EOF packet, or with an OK packet for clients with CLIENT_DEPRECATE_EOF.
 """
 
 from collections.abc import Sequence
@@ -42,7 +42,9 @@ _DISPLAY_WIDTHS = {
     ColumnType.TIME: 10,
     ColumnType.NEWDECIMAL: 65,
 }
-"""The display width of numbers and times, as servers report it."""
+"""The column length that a MySQL server reports in a column definition, for each numeric, temporal
+and NULL type.
+"""
 
 Value = str | int | Decimal | None
 """The value of one cell in a result set, with None for SQL NULL. Use None with care: a replica
@@ -67,8 +69,9 @@ class Column:
     skips_charset_conversion: bool = False
 
     def uses_result_charset(self, *, is_mariadb: bool) -> bool:
-        """Return whether values are sent in the results' character set; MySQL's integers and times
-        are not.
+        """Return whether this column's values are encoded in the client's `character_set_results`.
+        MySQL converts only text and decimal columns, whereas MariaDB also converts integers and
+        times.
         """
         is_text = self.type in _TEXT_COLUMN_TYPES or self.type is ColumnType.NEWDECIMAL
         return (is_text or is_mariadb) and not self.skips_charset_conversion
@@ -103,7 +106,9 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ResultSet:
-    """Columns and rows; each row has one value per column."""
+    """The result of an SQL query in the MySQL protocol: column definitions, and rows with one value
+    per column.
+    """
 
     columns: Sequence[Column]
     rows: Sequence[Sequence[Value]] = ()
@@ -121,8 +126,8 @@ class ResultSet:
         charset: Charset = UTF8,
         is_mariadb: bool = False,
     ) -> list[bytes]:
-        """Encode the result set as the payloads of its packets. `binary` is for prepared
-        statements.
+        """Encode this result set as a list of MySQL packet payloads. Set `binary` to use the binary
+        row format of prepared statements.
         """
         payloads = [PayloadWriter().lenenc_int(len(self.columns)).finish()]
         payloads += (column.encode(charset) for column in self.columns)

@@ -1,18 +1,18 @@
-"""The server side of one MySQL connection, without I/O: bytes in, events and bytes to send out.
+"""Implements the server side of one MySQL connection as a state machine without I/O. It takes
+received bytes, and returns protocol events and bytes to send.
 
-Owns the phases of a connection (greeting, login, commands, binlog dump), the order of packets, and
-the authentication exchange. Follows the manual's "Connection Lifecycle", and real clients where
-they differ from it.
+This module handles the connection phases (handshake, login, commands, binlog dump), packet sequence
+numbers and authentication. It follows the MySQL manual's "Connection Lifecycle", except where real
+clients differ.
 
-To use it, send `greeting()`. Then pass received bytes to `receive_data` and call `next_event` until
-it returns NEED_DATA (more bytes are needed) or PAUSED (an answer is due). Send the bytes of a
-`SendToClient` event at once. After a `ProtocolError` from `next_event`, send `send_error(error)`
-and close.
+To use it, send `greeting()`. Then pass received bytes to `receive_data`, and call `next_event`
+until it returns NEED_DATA (more bytes are needed) or PAUSED (the caller must respond). Send the
+bytes of a `SendToClient` event at once. After a `ProtocolError`, send `send_error(error)` and close
+the connection.
 
-During the login, answer `LoginRequest` with `set_account`. `SendToClient` events follow, and maybe
-a `PasswordCheckRequest`, which is answered with `password_checked`. Finally answer `LoginAccepted`
-with `accept_login`, or `LoginRefused` with `send_error`. The exchange is the same for an unknown
-user.
+During the login, answer `LoginRequest` with `set_account`, and any `PasswordCheckRequest` with
+`password_checked`. Finally answer `LoginAccepted` with `accept_login`, or `LoginRefused` with
+`send_error`. An unknown user goes through the same exchange.
 """
 
 from collections.abc import Iterable, Mapping
@@ -65,17 +65,19 @@ _PERFORM_FULL_AUTHENTICATION = b"\x04"
 _REQUEST_PUBLIC_KEY = b"\x02"
 
 _EMPTY_PASSWORD_RESPONSES = frozenset({b"", b"\0"})
-"""Responses for an empty password; caching_sha2_password ends it with NUL."""
+"""The authentication responses with which a MySQL client signals an empty password: no bytes, or a
+single NUL for `caching_sha2_password`.
+"""
 
 
 class ConnectionPhase(Enum):
-    """The phase of a client connection. In some phases the protocol waits for the calling code
-    instead of the client.
+    """The state of a MySQL client connection, from the handshake through authentication to commands
+    and the binlog dump. Some states wait for the calling code to act instead of for the client.
     """
 
-    GREETING = auto()  # The caller must send the greeting.
+    GREETING = auto()  # The caller must send MySQL's initial handshake packet.
     LOGIN = auto()
-    TLS = auto()  # The caller must start TLS.
+    TLS = auto()  # The client has asked for TLS, and the caller must perform the TLS handshake.
     ACCOUNT = auto()  # The caller must look up the user's account.
     AUTH_SWITCH = auto()
     FULL_AUTH = auto()
@@ -84,7 +86,7 @@ class ConnectionPhase(Enum):
     COMMAND = auto()
     ANSWER = auto()  # The caller must answer the client's command.
     DUMP = auto()
-    FAILED = auto()  # The caller must send the error.
+    FAILED = auto()  # The connection has failed, and the caller must send an ERR packet.
     CLOSED = auto()
 
 
@@ -117,7 +119,9 @@ class TlsRequested:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoginRequest:
-    """The client has sent its user name. Answer with `set_account`."""
+    """A protocol event: a MySQL client has sent its user name to log in. The caller must look up
+    the account and pass it to `set_account`.
+    """
 
     user: str
     database: str
@@ -126,14 +130,18 @@ class LoginRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PasswordCheckRequest:
-    """A password to check against the account's verifier; answer with `password_checked`."""
+    """A protocol event: a MySQL client has sent its full password. The caller must check it against
+    the stored hash, and report the result with `password_checked`.
+    """
 
     password: bytes = field(repr=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoginAccepted:
-    """The client is authenticated. Answer with `accept_login`, or refuse it for another reason."""
+    """A protocol event: a MySQL client's password is correct. The caller must complete the login
+    with `accept_login`, or reject it for another reason with `send_error`.
+    """
 
     user: str
     database: str
@@ -141,10 +149,11 @@ class LoginAccepted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LoginRefused:
-    """The login failed; answer with `send_error`.
+    """A protocol event: a MySQL client's login has failed, and the caller must respond with
+    `send_error`.
 
-    `error` is None for a wrong password or unknown user, since that message needs the client's
-    host.
+    `error` is None for a wrong password or an unknown user. The caller then builds the "Access
+    denied" error, because only the caller knows the client's host.
     """
 
     user: str
@@ -154,7 +163,9 @@ class LoginRefused:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientPacketDuringDump:
-    """A packet that the client sent during a dump (a semi-sync acknowledgement)."""
+    """A protocol event with a packet that a replica sent while receiving the binlog stream,
+    normally a semi-sync acknowledgement.
+    """
 
     payload: bytes
 
@@ -172,11 +183,12 @@ Event = (
 
 
 class ServerConnection:
-    """The protocol of one client connection.
+    """The server-side state machine of the MySQL protocol for one client connection. It does no
+    I/O.
 
-    `salt` is 20 random bytes without NUL, new for each connection. `rsa_key` is for full logins
-    with caching_sha2_password without TLS. `offer_tls` needs a certificate, and `require_tls`
-    refuses clients without TLS before they send a password.
+    `salt` is the authentication challenge: 20 random non-NUL bytes, new for each connection.
+    `rsa_key` decrypts `caching_sha2_password` passwords on connections without TLS. Set `offer_tls`
+    only if the server has a certificate. `require_tls` rejects clients that do not use TLS.
     """
 
     def __init__(
@@ -226,7 +238,9 @@ class ServerConnection:
         self.phase = ConnectionPhase.GREETING
         self.capabilities = Capability(0)
         self.status = ServerStatus.AUTOCOMMIT
-        """The status flags of OK and EOF packets; the caller updates them."""
+        """The MySQL server status flags, such as AUTOCOMMIT, to send in OK and EOF packets. The
+        caller updates this field when the session's state changes.
+        """
 
     # The following methods turn the bytes received from the client into protocol events.
 
@@ -296,7 +310,9 @@ class ServerConnection:
 
     @property
     def charset(self) -> int:
-        """The collation that the client named at its login."""
+        """The id of the MySQL collation, and so of the character set, that the client chose in its
+        handshake response.
+        """
         assert self._response is not None
         return self._response.charset
 
@@ -307,8 +323,9 @@ class ServerConnection:
         return decode_command(payload, capabilities=self.capabilities, charset=self.charset)
 
     def take_command_payload(self) -> bytes:
-        """Return and forget the raw payload of the last command. It is kept only for users whose
-        queries are forwarded to the source.
+        """Return the undecoded packet of the client's last command, so that it can be forwarded to
+        the source server, and clear the stored copy. Empty unless this user's queries are
+        forwarded.
         """
         command, self._last_command = self._last_command, b""
         return command
@@ -316,17 +333,19 @@ class ServerConnection:
     # The following methods perform the handshake and the authentication.
 
     def greeting(self) -> bytes:
-        """Return the greeting, the first packet of the connection."""
+        """Return the initial handshake packet that the server must send to a new MySQL client, and
+        start waiting for the client's login.
+        """
         self._assert_phase(ConnectionPhase.GREETING)
         self.phase = ConnectionPhase.LOGIN
         self._reader.expected_sequence = 1
         return self._frame_payload(self._greeting.encode())
 
     def tls_started(self, fingerprint: bytes = b"") -> None:
-        """Record that TLS is established, so that all further bytes are received through it.
+        """Continue the MySQL login after the caller has completed the TLS handshake.
 
-        `fingerprint` is the certificate's SHA-256, with which MariaDB clients can verify the
-        certificate by their password.
+        `fingerprint` is the SHA-256 digest of the server's certificate. It is used to prove to
+        MariaDB clients that the certificate's owner knows their password.
         """
         self._assert_phase(ConnectionPhase.TLS)
         self._tls = True
@@ -341,7 +360,8 @@ class ServerConnection:
             self.phase = ConnectionPhase.TLS
             return TlsRequested(unread=self._reader.take_unread_bytes())
         self._response = response
-        # Clients also send flags that were not offered; only shared ones count.
+        # Keep only the capability flags that both sides support, because clients also send flags
+        # that the server did not offer.
         self.capabilities = response.capabilities & self._greeting.capabilities
         if self._require_tls and not self._tls:
             self._refuse_login(insecure_transport_error())
@@ -352,13 +372,18 @@ class ServerConnection:
         )
 
     def set_account(self, account: auth.Account, *, passes_through: bool = False) -> None:
-        """Continue the login with this account, which has no verifier for an unknown user."""
+        """Continue a MySQL login by checking the client's credentials against `account`. For an
+        unknown user, pass an account without a password hash.
+
+        `passes_through` says that this user's queries are forwarded to the source server.
+        """
         self._assert_phase(ConnectionPhase.ACCOUNT)
         assert self._response is not None
         self._account, self._passes_through = account, passes_through
         response = self._response
         if not response.capabilities & Capability.PLUGIN_AUTH:
-            # This client only knows the native plugin and cannot switch.
+            # A client without the PLUGIN_AUTH capability cannot switch authentication plugins, so
+            # it must use `mysql_native_password`.
             if not response.capabilities & Capability.SECURE_CONNECTION:
                 self._refuse_login(unsupported_auth_error())
                 return
@@ -372,16 +397,17 @@ class ServerConnection:
             if response.auth_response or self._plugin == self._greeting.auth_plugin:
                 self._check_scramble(response.auth_response)
             else:
-                # Ask for the scramble. A client whose default plugin differs from the greeting's
-                # sends none and waits: MySQL 5.6 and MariaDB clients if the greeting is MySQL's,
-                # and MySQL 8 clients if it is MariaDB's.
+                # Send an AuthSwitchRequest to get the password hash. A client sends an empty hash
+                # and waits if its default plugin differs from the server's: MySQL 5.6 and MariaDB
+                # clients at a MySQL 8 server, and MySQL 8 clients at a MariaDB server.
                 self._request_auth_switch()
         else:
             self._plugin = self._greeting.auth_plugin
             self._request_auth_switch()
 
     def _request_auth_switch(self) -> None:
-        # Reuse the salt of the greeting, because some clients ignore a new salt.
+        # Repeat the handshake's random challenge in the AuthSwitchRequest, because some MySQL
+        # clients ignore a new challenge.
         switch = encode_auth_switch(self._plugin, self._greeting.salt)
         self._send_auth_packet(switch, then=ConnectionPhase.AUTH_SWITCH)
 
@@ -469,7 +495,9 @@ class ServerConnection:
         )
 
     def compression(self) -> Codec | None:
-        """Return the codec for both directions after the login, or None without compression."""
+        """Return the zlib or zstd codec for the protocol compression that the client negotiated, or
+        None if the connection is uncompressed. Compression starts after the login.
+        """
         assert self._response is not None
         algorithm = negotiated_algorithm(self.capabilities)
         if algorithm is None:
@@ -511,8 +539,8 @@ class ServerConnection:
     # The following methods encode the responses to a client's commands.
 
     def send_ok(self, *, affected_rows: int = 0, warnings: int = 0, info: str = "") -> bytes:
-        """Return the bytes of an OK answer. `warnings` says how many rows SHOW WARNINGS would
-        have.
+        """Return an encoded OK packet as the response to the client's current command. `warnings`
+        is the number of rows that SHOW WARNINGS would return.
         """
         ok = encode_ok(
             affected_rows=affected_rows, status=self.status, warnings=warnings, info=info
@@ -520,18 +548,22 @@ class ServerConnection:
         return self._frame_answer([ok])
 
     def send_eof(self) -> bytes:
-        """Return the bytes of an EOF answer, as for COM_SET_OPTION."""
+        """Return an encoded EOF packet as the response to the client's current command, which
+        COM_SET_OPTION requires.
+        """
         return self._frame_answer([encode_eof(self.status)])
 
     def send_text(self, text: str) -> bytes:
-        """Return the bytes of an answer of bare text, as for COM_STATISTICS."""
+        """Return a packet with only `text` as the response to the client's current command, which
+        COM_STATISTICS requires.
+        """
         return self._frame_answer([text.encode()])
 
     def send_result_set(
         self, result: ResultSet, *, binary: bool = False, charset: Charset = UTF8
     ) -> bytes:
-        """Return the bytes of a result set in this client's form. `binary` is for prepared
-        statements.
+        """Return `result` encoded as the response to the client's current command, in the format
+        that the client negotiated. Set `binary` for the row format of prepared statements.
         """
         deprecate_eof = bool(self.capabilities & Capability.DEPRECATE_EOF)
         payloads = result.encode(
@@ -544,7 +576,9 @@ class ServerConnection:
         return self._frame_answer(payloads)
 
     def send_payloads(self, payloads: Iterable[bytes]) -> bytes:
-        """Return the bytes of an answer whose payloads another server has encoded."""
+        """Return `payloads` framed as MySQL packets, as the response to the client's current
+        command. This relays a response that the source server has already encoded.
+        """
         return self._frame_answer(payloads)
 
     def send_prepared(self, statement_id: int) -> bytes:
@@ -552,13 +586,16 @@ class ServerConnection:
         return self._frame_answer([encode_prepare_ok(statement_id)])
 
     def send_nothing(self) -> bytes:
-        """Complete a command that gets no answer (COM_STMT_CLOSE)."""
+        """Finish a client command that gets no response, such as COM_STMT_CLOSE, so that the next
+        command can be read. Returns empty bytes.
+        """
         return self._frame_answer([])
 
     def send_error(self, error: MySQLError) -> bytes:
-        """Return the bytes of an ERR packet.
+        """Return `error` encoded as a MySQL ERR packet.
 
-        After a command the connection stays open; in any other phase the caller must close it.
+        If the error answers a command, the connection stays usable. During the login or a binlog
+        dump, the caller must close the connection after sending the packet.
         """
         assert self.phase is not ConnectionPhase.CLOSED, (
             "nothing may follow the end of a connection"
@@ -582,10 +619,12 @@ class ServerConnection:
     # The following methods handle the binlog dump, in which the server streams events to a replica.
 
     def begin_dump(self, command: BinlogDump | BinlogDumpGtid, *, read_input: bool = False) -> None:
-        """Start the stream of events after a dump command.
+        """Switch the connection to streaming binlog events, after the client has sent
+        COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID.
 
-        With `read_input`, for semi-sync, the client's packets are returned as DumpInput. Otherwise
-        they are ignored, as by a MySQL source.
+        Set `read_input` for a semi-sync replica, so that its acknowledgements are returned as
+        `ClientPacketDuringDump` events. Otherwise the client's packets are ignored, as a MySQL
+        source does.
         """
         self._assert_phase(ConnectionPhase.ANSWER)
         assert isinstance(command, (BinlogDump, BinlogDumpGtid))
@@ -610,7 +649,9 @@ class ServerConnection:
         self._sequence = sequence & 0xFF
 
     def end_dump(self) -> bytes:
-        """Return the EOF packet that ends a non-blocking dump. Close the connection after it."""
+        """Return the EOF packet that ends a binlog dump with the NON_BLOCK flag once all events are
+        sent. The caller must then close the connection.
+        """
         self._assert_phase(ConnectionPhase.DUMP)
         data = self._frame_payload(encode_eof(self.status))
         self.phase = ConnectionPhase.CLOSED
@@ -622,7 +663,9 @@ class ServerConnection:
         *,
         then: Literal[ConnectionPhase.AUTH_SWITCH, ConnectionPhase.FULL_AUTH],
     ) -> None:
-        """Send a packet of the login and wait for the client's next one."""
+        """Queue an authentication packet to send to the MySQL client, and switch to the phase
+        `then` to await the client's reply.
+        """
         self._events.append(SendToClient(data=self._frame_payload(payload)))
         self._reader.expected_sequence = self._sequence
         self.phase = then

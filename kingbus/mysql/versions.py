@@ -1,4 +1,6 @@
-"""Reads the version that a server names itself by, as `8.4.6-log` or `5.5.5-10.11.6-MariaDB`."""
+"""Parses and compares MySQL and MariaDB version strings, such as `8.4.6-log` and
+`5.5.5-10.11.6-MariaDB`.
+"""
 
 import functools
 import re
@@ -6,15 +8,21 @@ from dataclasses import dataclass
 from typing import Final
 
 MANAGED_SOURCE_LIST_VERSION: Final = (8, 0, 23)
-"""The first MySQL version whose replicas can fail over between sources by a managed source list."""
+"""The first MySQL version with `asynchronous_connection_failover_add_managed`, which lets a replica
+discover and fail over to the other servers of a group.
+"""
 MARIADB_GREETING_PREFIX: Final = "5.5.5-"
-"""MariaDB 10 greets with this before its version, because old replicas read only one digit."""
+"""The fake prefix that MariaDB 10 puts before its version in the handshake, because old replicas
+read only the first digit of the version.
+"""
 _VERSION_NUMBER_PATTERN: Final = re.compile(r"(\d{1,9})\.(\d{1,9})(?:\.(\d{1,9}))?")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerVersion:
-    """A server's version. `numbers` has three items, or none if the text names no release."""
+    """The parsed version of a MySQL or MariaDB server. `numbers` is (major, minor, patch), or empty
+    if the version string had no version number.
+    """
 
     numbers: tuple[int, ...]
     is_mariadb: bool
@@ -30,11 +38,15 @@ class ServerVersion:
         return self.numbers[:2]
 
     def is_mysql_at_least(self, *release: int) -> bool:
-        """Return whether the server is MySQL of this release or a later one; False if unknown."""
+        """Return whether the server is MySQL, not MariaDB, with a version of at least `release`,
+        such as (8, 0, 23). An unknown version gives False.
+        """
         return not self.is_mariadb and self.numbers >= release
 
     def is_mysql_before(self, *release: int) -> bool:
-        """Return whether the server is MySQL of an earlier release; False if unknown."""
+        """Return whether the server is MySQL, not MariaDB, with a version below `release`, such as
+        (8, 0, 23). An unknown version gives False.
+        """
         return not self.is_mariadb and () < self.numbers < release
 
     def is_mariadb_or_mysql_before(self, *release: int) -> bool:

@@ -6,9 +6,10 @@ from kingbus.mysql.errors import MalformedPacketError
 
 
 class PayloadFieldReader:
-    """Reads the fields of a payload in order.
+    """Reads the integer and string fields of a MySQL packet payload in sequence.
 
-    Every method raises MalformedPacketError, with the field's name, if the payload is too short.
+    If the payload ends too early, the methods raise MalformedPacketError with the name passed as
+    `field`.
     """
 
     __slots__ = ("_data", "_offset")
@@ -23,7 +24,9 @@ class PayloadFieldReader:
         return len(self._data) - self._offset
 
     def read_bytes(self, count: int, field: str) -> bytes:
-        """Read exactly `count` bytes."""
+        """Read the next `count` bytes of the packet. Raises MalformedPacketError, naming `field`,
+        if fewer bytes are left.
+        """
         if count > self.remaining:
             raise MalformedPacketError(
                 f"the packet's field {field} needs {count} bytes, {self.remaining} are left"
@@ -88,7 +91,9 @@ def lenenc_int(value: int) -> bytes:
 
 
 class PayloadWriter:
-    """Builds a payload from its fields in order; every method returns the writer."""
+    """Builds a MySQL packet payload by appending integer and string fields. The appending methods
+    return the writer, so that calls can be chained.
+    """
 
     __slots__ = ("_data",)
 

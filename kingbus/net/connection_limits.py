@@ -1,8 +1,9 @@
-"""Accepts connections, limits their number, and chooses which one to close when there are too many.
+"""Accepts TCP connections on a node's ports, and enforces limits on their number.
 
-An error of one connection ends only that connection. When a port is full, a new connection replaces
-an idle one, taken from the address that has the most idle connections. So no client can lock others
-out by staying silent. This module must not depend on the protocol of a port.
+When a port is full, a new client replaces an idle, unauthenticated connection from the address with
+the most such connections. So no client can lock others out by opening connections and staying
+silent. An error on one connection ends only that connection. This module must not depend on the
+protocol of a port.
 """
 
 import errno
@@ -24,9 +25,13 @@ connections" error. Further clients are disconnected without a message.
 """
 REFUSAL_SECONDS_MAX = 2.0
 ACCEPT_RETRY_SECONDS = 0.1
-"""Pause after a failed accept, so that the loop does not spin while no file can be opened."""
+"""The pause after accept() fails, which prevents a busy loop while the process is out of file
+descriptors.
+"""
 REFUSAL_WARNING_SECONDS = 300.0
-"""How long the status shows a problem after a client was refused."""
+"""For this many seconds after a port refused a client because of its connection limit, `kingbus
+status` reports a problem.
+"""
 LOG_INTERVAL_SECONDS = 60.0
 """Minimum time between two log lines about the same problem."""
 
@@ -35,7 +40,9 @@ OUT_OF_FILES_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConnectionLimits:
-    """The maximum connections of a port: in total, from one address, and not yet logged in."""
+    """The limits on a port's simultaneous connections: in total, from one client address, and from
+    clients that have not logged in yet.
+    """
 
     total: int
     per_client_address: int
@@ -69,14 +76,16 @@ class ConnectionSlot:
     is_authenticated: bool = False
 
     def mark_idle(self) -> None:
-        """Mark that the server waits for the client, so the connection may be closed to free a
-        slot.
+        """Mark this connection as waiting for data from the client. Unless the client has logged
+        in, the connection may then be closed to make room when the port is full.
         """
         if not self.is_authenticated:
             self.limiter.mark_connection_idle(self)
 
     def mark_active(self) -> None:
-        """Mark that the server no longer waits for the client."""
+        """Mark this connection as busy, so that it is not closed to make room for a new client when
+        the port is full.
+        """
         self.limiter.mark_connection_active(self)
 
     def mark_authenticated(self) -> None:
@@ -99,9 +108,10 @@ class SharedLimits:
 
 
 class ConnectionLimiter:
-    """Accepts and limits the connections of one port, or of several ports with common limits.
+    """Accepts TCP connections on a port, and enforces `limits` on their number.
 
-    `what` names the port in messages. The limits of `shared` apply in addition to `limits`.
+    `what` names the port's clients in messages and metrics, such as "peers". `shared` holds
+    additional limits that apply to several ports together.
     """
 
     def __init__(
@@ -115,7 +125,8 @@ class ConnectionLimiter:
         self.unauthenticated = 0
         self._slots: set[ConnectionSlot] = set()
         self._counts: dict[str, int] = {}
-        # These are the idle connections of each client address, oldest first.
+        # This maps each client address to its idle, unauthenticated connections, oldest first. The
+        # inner dict serves as an ordered set.
         self._idle: dict[str, dict[ConnectionSlot, None]] = {}
         self._refusing = 0
         self._refused_at = float("-inf")
@@ -125,24 +136,31 @@ class ConnectionLimiter:
         return len(self._slots)
 
     def count_from(self, address: str) -> int:
-        """Return the number of connections from this address; see `address_group`."""
+        """Return the number of open connections from a client address. `address` is a key from
+        `address_group`, so IPv6 clients are counted per /64 network.
+        """
         return self._counts.get(address, 0)
 
     @property
     def idle_connections_by_address(self) -> Mapping[str, Mapping[ConnectionSlot, None]]:
-        """The connections that wait for their client, by address, oldest first."""
+        """The unauthenticated connections that are waiting for data from their client, grouped by
+        client address and oldest first. These may be closed when the port is full.
+        """
         return self._idle
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a problem if connections were refused recently."""
+        """Yield a health problem if this port has refused a client within the last
+        `REFUSAL_WARNING_SECONDS` because too many connections were open.
+        """
         if trio.current_time() < self._refused_at + REFUSAL_WARNING_SECONDS:
             text = f"{self.what} were refused: {len(self)} connections are open"
             yield Problem(code="replicas-refused", text=text)
 
-    # The following methods admit connections and track their state.
-
     def admit_connection(self, host: str) -> ConnectionSlot | None:
-        """Admit a connection, closing an idle one if necessary. Return None if the port is full."""
+        """Register a new connection from `host` and return its slot. If a connection limit is
+        reached, close an idle connection to make room, or return None if there is no idle
+        connection.
+        """
         address, shared = address_group(host), self._shared
         if not self._make_room(address, self.limits, [self]):
             return None
@@ -156,7 +174,9 @@ class ConnectionLimiter:
         return slot
 
     def leave(self, slot: ConnectionSlot) -> None:
-        """Release the slot of a connection that has ended. Calling this twice is harmless."""
+        """Stop counting a closed connection towards the port's connection limits. Calling this
+        twice is harmless.
+        """
         if slot not in self._slots:
             return
         self.mark_connection_active(slot)
@@ -176,7 +196,9 @@ class ConnectionLimiter:
             self._idle.setdefault(slot.address, {})[slot] = None
 
     def mark_connection_active(self, slot: ConnectionSlot) -> None:
-        """Remove the connection from the idle connections."""
+        """Record that a connection is busy again, so that it is not closed to make room when the
+        port is full.
+        """
         idle = self._idle.get(slot.address)
         if idle is not None and idle.pop(slot, self) is None and not idle:
             del self._idle[slot.address]
@@ -191,7 +213,10 @@ class ConnectionLimiter:
     def _make_room(
         self, address: str, limits: ConnectionLimits, limiters: Sequence["ConnectionLimiter"]
     ) -> bool:
-        """Return whether one more connection fits the limits, closing an idle one if needed."""
+        """Return whether a new connection from `address` can be admitted under `limits`, counting
+        the connections of all `limiters`. If a limit is reached, try to close an idle connection to
+        make room.
+        """
         if sum(limiter.count_from(address) for limiter in limiters) >= limits.per_client_address:
             waiting = [limiter.idle_connections_by_address.get(address, {}) for limiter in limiters]
         elif (
@@ -208,15 +233,15 @@ class ConnectionLimiter:
         return self._close_oldest_idle(max(waiting, key=len, default=None))
 
     def _close_oldest_idle(self, idle: Mapping[ConnectionSlot, None] | None) -> bool:
-        """Close the connection that has waited longest for its client; False if there is none."""
+        """Close the oldest of the `idle` connections to make room for a new client. Return False if
+        there is no connection to close.
+        """
         if not idle:
             return False
         oldest = next(iter(idle))
         oldest.limiter.leave(oldest)
         oldest.scope.cancel()
         return True
-
-    # The following methods accept and serve connections.
 
     async def serve(
         self,
@@ -261,7 +286,10 @@ class ConnectionLimiter:
     async def _serve_connection(
         self, stream: trio.SocketStream, handler: ConnectionHandler, refuse: RefusalHandler
     ) -> None:
-        """Serve one connection until it ends; raises nothing but cancellation."""
+        """Run `handler` for a newly accepted connection, or `refuse` if the port is full, and then
+        close the socket. Errors are logged or ignored, so that they cannot affect other
+        connections.
+        """
         try:
             try:
                 host = str(stream.socket.getpeername()[0])
@@ -311,7 +339,9 @@ class ConnectionLimiter:
 
 
 def address_group(host: str) -> str:
-    """Return the key by which a host's connections are counted: for IPv6, its /64 network."""
+    """Return the key under which a client's connections count towards the per-address limit: the
+    IPv4 address, or the /64 network of an IPv6 address.
+    """
     host = host.partition("%")[0].removeprefix("::ffff:")
     if ":" not in host:
         return host
@@ -322,9 +352,11 @@ def address_group(host: str) -> str:
 
 
 async def close_write_side_and_drain(stream: trio.SocketStream, *, seconds: float = 1.0) -> None:
-    """Send the end of the stream, and read until the client has closed.
+    """Shut down the sending side of the socket, and discard incoming data until the client closes
+    or `seconds` have passed.
 
-    Closing at once would discard what the client has not received yet, if it is still sending.
+    Closing a socket with unread data resets the connection, and the client could lose the last
+    response.
     """
     with trio.move_on_after(seconds):
         await stream.send_eof()

@@ -45,8 +45,8 @@ class IdleReadingClock(trio.abc.Clock, trio.abc.Instrument):
 
     def __init__(self, watch: trio.abc.Instrument) -> None:
         self._watch = watch
-        # Add a random offset to the clock, as trio does. The offset also keeps the nodes on one
-        # machine from polling at the same moments.
+        # Add a random offset to the monotonic time, as trio's own clock does. This also keeps
+        # several kingbus nodes on one machine from running their periodic tasks at the same moment.
         self._offset = random.SystemRandom().uniform(10_000, 200_000)
         self._readers: dict[int, _IdleReadRegistration] = {}
         self._poll = select.poll()
@@ -91,8 +91,9 @@ class IdleReadingClock(trio.abc.Clock, trio.abc.Instrument):
                         reader.error = error
                         reader.waiter_cancel_scope.cancel()
                     if self._has_task:
-                        # Return to trio, so that the task that has become ready can run. It may be
-                        # the task of a cancelled reader.
+                        # Stop polling and return a sleep time of 0, because the read callback has
+                        # made a trio task runnable. That may be the socket's own task, whose wait
+                        # was just cancelled.
                         return 0
             if reads == before:
                 break
@@ -105,8 +106,8 @@ class IdleReadingClock(trio.abc.Clock, trio.abc.Instrument):
         is not woken. If that callback returns False, the wait ends and returns False.
         """
         if descriptor in self._readers:
-            # Use trio's ordinary wait, because this descriptor number is still registered for a
-            # closed socket whose task has not run yet.
+            # Fall back to trio's normal wait. The descriptor number has been reused, and is still
+            # registered here for a closed socket whose task has not yet cleaned up.
             await trio.lowlevel.wait_readable(descriptor)
             return True
         reader = _IdleReadRegistration(
@@ -126,12 +127,12 @@ class IdleReadingClock(trio.abc.Clock, trio.abc.Instrument):
 
 
 async def wait_readable(descriptor: int, read: Callable[[], bool]) -> bool:
-    """Wait until a socket is readable, and return True.
+    """Wait until the socket `descriptor` is readable, and return True.
 
-    While the event loop is idle, an `IdleReadingClock` calls `read` instead of waking the task, for
-    as long as `read` returns True. Once `read` returns False, this function returns False. An error
-    of `read` is raised here. `read` runs outside of any task. It may wake tasks, but must not bring
-    a deadline forward.
+    To avoid task switches, an `IdleReadingClock` handles data that arrives while the event loop is
+    idle by calling `read`, without waking this task. If `read` returns False, this function returns
+    False; if `read` raises, the exception is raised here. `read` runs outside any trio task. It may
+    wake tasks, but must not make any trio deadline earlier.
     """
     clock = trio.lowlevel.current_clock()
     if type(clock) is IdleReadingClock and clock.is_usable:

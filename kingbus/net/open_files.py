@@ -20,16 +20,17 @@ from kingbus.errors import KingbusError
 from kingbus.net.connection_limits import OUT_OF_FILES_ERRNOS, ConnectionLimits
 
 RESERVED_FILES = 192
-"""The open files that are reserved for the node itself: 64 for the database, 32 for readers of the
-log, and the rest for connections to peers, source and archive.
+"""The number of file descriptors that are kept free of client connections: 64 for the index
+database, 32 for reading the Raft log, and the rest for connections to other members, the source
+server and the binlog archive.
 """
 
 REPLICA_CONNECTIONS_MAX = 4096
 """The maximum number of replica connections, four times that of the largest known installation.
 Each connection needs about 100 KiB of memory.
 """
-# The peer port accepts this many connections, far more than the largest cluster of 64 members
-# needs.
+# The port for traffic between cluster members accepts at most this many connections, which is far
+# more than the largest possible cluster (64 members) needs.
 PEER_CONNECTIONS_MAX = 1024
 ADMIN_CONNECTIONS_MAX = 1024
 METRICS_CONNECTIONS_MAX = 256
@@ -51,7 +52,9 @@ class PortConnectionLimits:
 
     @classmethod
     def from_open_files_limit(cls, open_files: int) -> Self:
-        """Compute the limits for a process that may have `open_files` files open."""
+        """Compute the connection limits of the replica, peer, admin API and metrics ports by
+        dividing up `open_files`, the process's file descriptor limit.
+        """
         free = max(open_files - RESERVED_FILES, open_files // 4)
         # Divide by two, because each connected replica needs two open files: its socket, and the
         # log segment file from which its events are read.
@@ -66,7 +69,9 @@ class PortConnectionLimits:
 
     @classmethod
     def for_current_process(cls) -> Self:
-        """Compute the limits from this process's current limit of open files."""
+        """Compute each port's connection limits from this process's current file descriptor limit
+        (RLIMIT_NOFILE).
+        """
         return cls.from_open_files_limit(limit())
 
 
@@ -86,8 +91,8 @@ def raise_open_files_limit() -> int:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
             soft = hard
-        # Keep the current limit, because some systems refuse the value that they report as the
-        # maximum.
+        # Keep the current file descriptor limit if raising it fails. Some operating systems reject
+        # the very value that they report as the hard limit.
         except (OSError, ValueError):
             pass
     return _finite_limit(soft)
@@ -99,7 +104,9 @@ def limit() -> int:
 
 
 def count_open_files() -> int | None:
-    """Count this process's open files, or return None if unknown. Blocks for milliseconds."""
+    """Count this process's open file descriptors, or return None if /proc is unavailable. Listing
+    /proc/self/fd may block for some milliseconds.
+    """
     try:
         return sum(1 for _ in Path("/proc/self/fd").iterdir())
     except OSError:
@@ -111,7 +118,9 @@ def _finite_limit(limit: int) -> int:
 
 
 def add_open_files_hint(error: BaseException) -> None:
-    """Add a hint to an error caused by too few open files; its message may blame the disk."""
+    """If `error` was caused by running out of file descriptors, set its hint to advise raising the
+    limit. The error's own message may wrongly suggest a disk failure.
+    """
     cause = error.__cause__
     if (
         isinstance(error, KingbusError)

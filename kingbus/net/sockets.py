@@ -1,8 +1,8 @@
-"""Opens the sockets that kingbus listens on.
+"""Opens the TCP sockets on which a kingbus node listens, and raises ListenError with the address if
+that fails.
 
-An unusable address gives one error that names it. `bind` and `listen` are for addresses that a node
-opens while it starts; `open_listeners` is for those opened later, and does not block the event
-loop.
+`bind` and `listen` block, and are used during startup. `open_listeners` is async, and is used for
+ports that are opened while the node runs.
 """
 
 import errno
@@ -20,11 +20,15 @@ system lowers the number to its own limit.
 
 
 class ListenError(KingbusError):
-    """An address that cannot be listened on."""
+    """A listening socket cannot be opened, for example because the port is in use or the host is
+    not a local address.
+    """
 
 
 class AddressInUseError(ListenError):
-    """Another process, or another listener of this node, uses the address."""
+    """A listening socket cannot be opened because its port is already in use, by another process or
+    by this node.
+    """
 
 
 def listen(address: Address, *, what: str) -> socket.socket:
@@ -35,7 +39,9 @@ def listen(address: Address, *, what: str) -> socket.socket:
 
 
 def bind(address: Address, *, what: str) -> socket.socket:
-    """Open a bound socket that does not accept yet: connections are refused. Raises ListenError."""
+    """Return a TCP socket that is bound to `address` but not yet listening, so that clients are
+    still refused. Raises ListenError, which names the configuration key `what`.
+    """
     try:
         found = socket.getaddrinfo(
             address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
@@ -64,9 +70,8 @@ def start_listening(opened: socket.socket, address: Address, *, what: str) -> No
 
 
 async def open_listeners(address: Address) -> list[trio.SocketListener]:
-    """Listen on every address of the host; `*` means all addresses of this machine.
-
-    Raises ListenError.
+    """Open a trio TCP listener for each IP address that `address.host` resolves to, where `*` means
+    all local interfaces. Raises ListenError on failure.
     """
     host = None if address.host == "*" else address.host
     try:

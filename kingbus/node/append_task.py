@@ -46,8 +46,8 @@ second argument is a callback that replaces the log on disk, and must be called.
 
 @dataclass(slots=True)
 class _SlowLogWrite:
-    """A write of a single Raft entry that took too long for the event loop to wait for, and
-    continues in the writer thread.
+    """The state of a fast-path write of one Raft log entry that is still running in the writer
+    thread. The event loop normally waits for such a write, but this write took too long.
     """
 
     entry: Entry
@@ -102,9 +102,11 @@ class AppendTask:
         # The durations of the single-entry log writes since the last Raft tick, which the next tick
         # exports as metrics.
         self._steady_seconds: list[float] = []
-        # The writing thread sets this to the time at which its current write began.
+        # This is the `perf_counter` time at which the running Raft log write began, or None if no
+        # write is running. A worker thread may set it.
         self._writing_since: float | None = None
-        # This is the time at which the current write began, by the event loop's clock.
+        # This is the trio time at which the running Raft log write began, or None if no write is
+        # running.
         self._write_began: float | None = None
         self._write_seconds = 0.0
 
@@ -118,8 +120,8 @@ class AppendTask:
 
     @property
     def write_seconds(self) -> float:
-        """The duration so far of the latest Raft log write, or 0 if that write was quick enough for
-        the event loop to block on it.
+        """The duration in seconds of the latest Raft log write, or its elapsed time if it is still
+        running. 0 for a fast-path write that finished while the event loop waited for it.
         """
         began = self._write_began
         return self._write_seconds if began is None else trio.current_time() - began
@@ -128,8 +130,8 @@ class AppendTask:
         self._write_seconds, self._write_began = self.write_seconds, None
 
     def put(self, message: Message) -> None:
-        """Queue a message of the Raft core whose entries, vote or snapshot must be written to the
-        log.
+        """Queue a storage request from the Raft algorithm, so that its entries, vote or snapshot
+        are written to the Raft log on disk.
         """
         if self._is_waiting and not self._work.is_set() and self._has_only_hard_state(message):
             hard_state = HardState(message.term, message.vote, message.commit)
@@ -143,10 +145,11 @@ class AppendTask:
         self._wake()
 
     def _has_only_hard_state(self, message: Message) -> bool:
-        """Return whether `message` carries nothing but Raft's term, vote and commit index.
+        """Return whether a storage request from the Raft algorithm contains only the term, vote and
+        commit index, with no entries, snapshot or responses to send.
 
-        While a slow write is running, the Raft core repeats that write's response. Such a repeated
-        response does not count as new content.
+        Responses that a still running write will send anyway are ignored, because Raft repeats them
+        in later requests.
         """
         promised = () if self._late is None else self._late.responses
         return not (message.entries or message.snapshot) and all(
@@ -215,8 +218,9 @@ class AppendTask:
         self._steady_seconds.append(self._writer.seconds)
 
     def tick(self) -> None:
-        """Export the durations of the recent single-entry writes as metrics, and restart the timer
-        that detects an idle log.
+        """On each Raft tick, export the durations of the fast-path log writes since the last tick
+        as metrics. If there were such writes, restart the timer after which the Raft log counts as
+        idle.
         """
         if not self._steady_seconds:
             return
@@ -237,8 +241,8 @@ class AppendTask:
         self._wake()
 
     def request_log_truncation(self) -> None:
-        """Wake the task so that it removes purged entries from the start of the Raft log, after the
-        current write.
+        """Wake the log-writing task so that it deletes the Raft entries of purged binlog files,
+        once any running write has ended.
         """
         self._wake()
 
@@ -301,7 +305,8 @@ class AppendTask:
             await self._install(gathered.snapshot, lambda: self._write(write))
         elif gathered.needs_write:
             await self._write(write)
-        # Send the responses only now, because they promise that the write is on disk.
+        # Send the Raft acknowledgements and votes only after the log write, because they promise
+        # other members that the data is durable.
         self._deliver(gathered.responses)
 
     async def _finish_late_write(self, late: _SlowLogWrite) -> None:

@@ -17,8 +17,8 @@ from kingbus.node.machine import DiskSpace, StateMachine
 from kingbus.raft.types import Entry, Message
 
 APPLY_GROUP_ENTRIES_MAX, APPLY_GROUP_BYTES_MAX = 128, 4 << 20
-"""The most entries and bytes that are applied in one iteration of the event loop. Applying takes
-about 0.1 ms per entry and a few ms per megabyte.
+"""The most Raft entries, and the most bytes, that are applied before other tasks get to run.
+Applying takes about 0.1 ms per entry and a few ms per megabyte.
 """
 
 
@@ -62,7 +62,9 @@ class ApplyTask:
         self._work.set()
 
     async def run(self) -> None:
-        """Apply queued entries until cancelled. Raises the errors of the state machine."""
+        """Apply the queued, committed Raft entries to the state machine until cancelled. Exceptions
+        from the state machine propagate.
+        """
         while True:
             await self._work.wait()
             await self._finish_postponed_apply_work()
@@ -103,7 +105,9 @@ class ApplyTask:
 def _split_into_groups(
     entries: Sequence[Entry], weigh: Callable[[Entry], int]
 ) -> Iterator[Sequence[Entry]]:
-    """Split the entries into groups, each small enough for one iteration of the event loop."""
+    """Split committed Raft entries into groups of limited count and size, so that applying one
+    group does not block the event loop for long. `weigh` returns an entry's size in bytes.
+    """
     first = size = 0
     for at, entry in enumerate(entries):
         if at - first >= APPLY_GROUP_ENTRIES_MAX or size >= APPLY_GROUP_BYTES_MAX:

@@ -1,15 +1,14 @@
-"""How a member starts: with a new cluster, by joining one, or by restarting.
+"""Decides whether a starting node creates a new Raft cluster, joins an existing cluster, or
+restarts.
 
-    no log on disk, initial-cluster-state new       start a new cluster with the other members
-    no log on disk, initial-cluster-state existing  join: the cluster has added this member
-    a log on disk                                   restart from it; initial-cluster is ignored
+A node with a Raft log on disk restarts from that log, and ignores `initial-cluster`. A node without
+a log creates a cluster with the other listed members if `initial-cluster-state` is `new`, and joins
+if it is `existing`. Even with `new`, the node joins if the cluster has a newer member of the same
+name, as after `kingbus member replace`.
 
-With state new a node joins as well if the others have a later member of its name, as after
-`kingbus member replace`.
-
-`decide_start_mode` is pure. `prepare_node_start` carries it out: it asks the peers, writes the
-identity, and returns what the node is built with. Refusing to start is always safe, because a
-member has promised nothing before its log has a record.
+`decide_start_mode` makes the decision without I/O. `prepare_node_start` checks it with the other
+members and writes the node's identity file. Refusing to start is always safe, because a node
+without a log has not voted or acknowledged anything.
 """
 
 import json
@@ -46,17 +45,20 @@ node.
 _JOIN_PAUSE_SECONDS = 0.25
 
 ClusterQuery = Callable[[str], Awaitable[ClusterAnswer]]
-"""A function that asks the member at a URL about its cluster. It raises a TransportError."""
+"""An async function that fetches the cluster's member list and leader from the member at a peer
+URL. It raises TransportError if that member cannot be reached.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BootstrapConfig:
-    """The configuration from which a member decides how to start.
+    """The settings from which a starting node decides whether to create a cluster, join a cluster
+    or restart.
 
-    `initial_cluster` holds names and peer URLs. With `lists_all_members`, an operator has listed
-    all members, so a difference from the cluster is a mistake. Otherwise the list has just come
-    from the cluster, and may have changed since. `key_id` identifies the configured cluster key,
-    and is empty if there is none.
+    `initial_cluster` holds the members' names and peer URLs. `lists_all_members` means that the
+    operator wrote that list, so any difference from the real cluster is an error. Otherwise the
+    list came from the cluster, and may be outdated. `key_id` identifies the secret key in
+    `cluster-key-file`, and is empty without that file.
     """
 
     name: str
@@ -74,7 +76,9 @@ class BootstrapConfig:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewClusterDecision:
-    """The decision to start a new cluster. Every initial member makes it independently."""
+    """The startup decision to create a new Raft cluster, with this node as `member`. Each founding
+    member reaches the same decision from its own configuration.
+    """
 
     cluster: Cluster
     member: Member
@@ -82,8 +86,8 @@ class NewClusterDecision:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinDecision:
-    """The decision to join a cluster that has added this member. `peer_urls` are the URLs to
-    ask.
+    """The startup decision to join an existing cluster that has already registered this node.
+    `peer_urls` are the members from which to fetch the member list.
     """
 
     peer_urls: tuple[str, ...]
@@ -91,18 +95,21 @@ class JoinDecision:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RestartDecision:
-    """The decision to continue as the member that the data directory belongs to."""
+    """The startup decision to resume from an existing Raft log, as the member `identity` that is
+    stored in the data directory.
+    """
 
     identity: NodeIdentity
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BootstrapResult:
-    """The result of bootstrapping, from which the `RaftDriver` is built.
+    """Everything that a node has determined at startup about its identity and its cluster, as
+    needed to build the `RaftDriver`.
 
-    `path` is "start", "join" or "restart", and `notes` are messages to log. After a join, `key_id`
-    identifies the cluster's key (empty if it has none yet), and `requires_tls` says whether its
-    members refuse peers without a certificate.
+    `path` says how the node starts: "start" (a new cluster), "join" or "restart". `notes` are
+    messages to log. After a join, `key_id` identifies the cluster's secret key, if it has a key
+    yet, and `requires_tls` says whether members must present certificates.
     """
 
     path: str
@@ -128,12 +135,14 @@ def decide_start_mode(
     joined: Cluster | None = None,
     asked_to_join: bool = False,
 ) -> NewClusterDecision | JoinDecision | RestartDecision:
-    """Decide whether the member starts a new cluster, joins a cluster, or restarts.
+    """Decide whether a starting node creates a new cluster, joins an existing cluster, or restarts
+    from its Raft log.
 
-    `identity` and `has_log` describe the directory, and `is_removed` says that its member was
-    removed. `joined` is the cluster that the member has joined: a member that stopped before it
-    received any entry joins again. A member that `asked_to_join` never starts a new cluster. Raises
-    RestartError, BootstrapError, MemberRemovedError and MembershipError.
+    The keyword arguments describe the data directory. `is_removed` says that its member was removed
+    from the cluster. `joined` is the member list saved by an earlier join; a node that stopped
+    before storing any Raft entry joins again. `asked_to_join` says that a join was begun, which
+    rules out creating a cluster. Raises RestartError, BootstrapError, MemberRemovedError or
+    MembershipError if the node must not start.
     """
     check_directory_owner(config.name, identity, is_removed=is_removed)
     if has_log:
@@ -169,7 +178,9 @@ def decide_start_mode(
 
 
 def check_directory_owner(name: str, identity: NodeIdentity | None, *, is_removed: bool) -> None:
-    """Raise MemberRemovedError or RestartError unless the member can use this directory."""
+    """Raise MemberRemovedError if the data directory's member was removed from the cluster, or
+    RestartError if the directory belongs to a member other than `name`.
+    """
     if is_removed:
         raise MemberRemovedError(f"{name} was removed from the cluster")
     if identity is not None and identity.name != name:
@@ -210,11 +221,12 @@ async def prepare_node_start(
     ask: ClusterQuery = ask_cluster,
     admit: Callable[[BootstrapResult], Awaitable[None]] = _skip_cluster_key_fetch,
 ) -> BootstrapResult:
-    """Decide how to start, check that with the peers, and write the member's identity.
+    """Decide whether this node creates a cluster, joins a cluster or restarts, verify that with the
+    other members, and then write the node's identity file.
 
-    Call this before the log is opened. `members` is the membership in the database. `admit` fetches
-    the cluster key that a joining node needs before the other members accept it. The identity is
-    written only after all checks. Raises the same errors as `decide_start_mode`.
+    Call this before opening the Raft log. `members` is the member list stored in the node's
+    database. The callback `admit` fetches the cluster's secret key for a joining node. Raises the
+    same errors as `decide_start_mode`.
     """
     if (directory.path / LOST_LOG_MARKER_FILE).exists():
         raise emptied_directory_error(config.name, "the log", took_part_again=True)
@@ -299,10 +311,12 @@ async def _prepare_new_cluster(
     *,
     torn: bool,
 ) -> BootstrapResult:
-    """Check that this member may start a new cluster, and return how it starts.
+    """Check that this node may create a new cluster, and return its identity and initial member
+    list. Raises BootstrapError if the other founding members' `answers` contradict this node's
+    configuration.
 
-    `answers` are the replies of the other initial members. `torn` means that the first log write
-    was incomplete, so this member has promised its peers nothing.
+    `torn` means that a crash interrupted the node's very first Raft log write. The node may then
+    start afresh even if other members have already seen it.
     """
     cluster, member = decision.cluster, decision.member
     own = normalize_urls([config.peer_url])[0]
@@ -424,7 +438,9 @@ def _check_no_earlier_participation(member: Member, answers: Mapping[str, Cluste
 
 
 def describe_join_mismatch(config: BootstrapConfig, cluster: Cluster) -> str:
-    """Describe how the configuration differs from the cluster to join, or return "" if it fits."""
+    """Return a message that says how this node's name, `peer-url` or `initial-cluster` conflicts
+    with the member list of the cluster that it is joining. Return "" if there is no conflict.
+    """
     own = normalize_urls([config.peer_url])[0]
     member = cluster.named(config.name)
     if member is None:
@@ -515,11 +531,11 @@ def _store_joined_membership(directory: DataDirectory, cluster: Cluster) -> None
 
 
 def read_joined_membership(directory: DataDirectory) -> Cluster | None:
-    """Read the membership that was stored when this node joined.
+    """Read the member list that was saved in the data directory when this node joined its cluster.
+    Return None if the file is missing or unreadable, or does not list this node.
 
-    Returns None if there is none, or if the directory's member is not in it. The file is not
-    essential, because the leader contacts its members. But nobody contacts a removed member, which
-    needs the addresses to find out about its removal.
+    A node can normally do without the file, because the leader contacts it. But a node that was
+    removed meanwhile needs these addresses to learn of its removal.
     """
     identity = directory.identity
     if identity is None:
@@ -536,8 +552,8 @@ def read_joined_membership(directory: DataDirectory) -> Cluster | None:
 async def _check_peer_url_was_updated(
     identity: NodeIdentity, url: str, own: Member, cluster: Cluster, ask: ClusterQuery
 ) -> None:
-    """Raise RestartError unless a peer confirms that this member's peer URL was changed to
-    `url`.
+    """When a node restarts with a changed `peer-url`, raise RestartError unless another member
+    confirms that the cluster has registered the new `url`.
     """
     others = [each for m in cluster if m.id != identity.member_id for each in m.peer_urls]
     for answer in (await ask_all_members(others, ask)).values():
@@ -552,7 +568,9 @@ async def _check_peer_url_was_updated(
 
 
 async def ask_all_members(urls: Sequence[str], ask: ClusterQuery) -> dict[str, ClusterAnswer]:
-    """Ask the members at `urls` concurrently, and return the answers that arrive, by URL."""
+    """Fetch the cluster's member list from all `urls` concurrently, and return the replies by URL.
+    Members that fail to answer are left out.
+    """
     answers: dict[str, ClusterAnswer] = {}
 
     async def one(url: str) -> None:
@@ -574,10 +592,11 @@ async def check_log_not_stale(
     *,
     ask: ClusterQuery = ask_cluster,
 ) -> None:
-    """Raise StaleDirectoryError if this member acknowledged entries that its log does not have.
+    """At a restart, raise StaleDirectoryError if this node's Raft log lacks entries that the node
+    acknowledged earlier, as after restoring an old copy of the data directory.
 
-    The peers are asked, because a member that has led remembers acknowledgements until it restarts.
-    If no peer answers, no error is raised.
+    The check asks the other members, because current and former leaders remember acknowledgements
+    until they restart. If no member answers, the check passes.
     """
     own = prepared.identity.member_id
     urls = [url for m in prepared.cluster if m.id != own for url in m.peer_urls]
@@ -599,7 +618,9 @@ def _member_names(cluster: Cluster) -> str:
 
 
 def is_marked_removed(directory: DataDirectory) -> bool:
-    """Return whether the directory is marked as belonging to a removed member."""
+    """Return whether the data directory has the marker file which says that its node was removed
+    from the cluster.
+    """
     return (directory.path / REMOVED_MARKER_FILE).exists()
 
 
@@ -627,16 +648,17 @@ def _member_replace_command(name: str) -> str:
 
 
 def mark_data_lost(directory: DataDirectory) -> None:
-    """Mark the data directory of a member that has lost its Raft log, so that it refuses to start
-    until it is replaced. Blocks.
+    """Write a marker file into the data directory of a node that has lost its Raft log, so that the
+    node refuses to start until `kingbus member replace` is used. Does blocking I/O.
     """
     note = {"found": datetime.now(tz=UTC).isoformat(timespec="seconds")}
     directory.write_file(LOST_LOG_MARKER_FILE, (json.dumps(note) + "\n").encode())
 
 
 def mark_removed(directory: DataDirectory, *, told_by: int) -> None:
-    """Mark the data directory of a member that was removed from the cluster, so that it never
-    starts again. Blocks.
+    """Write a marker file into the data directory of a node that was removed from the cluster, so
+    that the node never starts from it again. `told_by` is the member that reported the removal.
+    Does blocking I/O.
     """
     note = {
         "removed": datetime.now(tz=UTC).isoformat(timespec="seconds"),

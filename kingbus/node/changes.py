@@ -1,11 +1,10 @@
-"""Converts between Raft's configuration changes and the cluster's membership changes.
+"""Converts between the Raft library's configuration changes (`ConfChangeV2`) and kingbus's
+`MemberChange`. This module does no I/O.
 
-A change has one operation and a context that describes the member; the bootstrap entries have the
-same form. A replacement has two operations, one that adds the described member and one that removes
-the other, and so goes through a joint configuration. A change that the membership does not allow
-becomes one that does nothing, on every node.
-
-The functions of this module are pure: they perform no I/O.
+A Raft configuration change normally has one operation, and carries the member's name and URLs in
+its context field. Replacing a voter takes two operations, an addition and a removal, and so uses
+joint consensus. A committed change that is invalid for the current member list is treated as a
+no-op on every node.
 """
 
 from collections.abc import Sequence
@@ -58,9 +57,10 @@ def to_conf_change(change: MemberChange) -> ConfChangeV2:
 
 
 def to_member_change(change: ConfChange | ConfChangeV2, cluster: Cluster) -> MemberChange | None:
-    """Convert a Raft configuration change to a membership change, or None if it names no member.
+    """Convert a Raft configuration change to a `MemberChange`. Return None for a no-op, and for the
+    empty change that ends joint consensus.
 
-    Raises MembershipError if `to_conf_change` cannot have produced the change.
+    Raises MembershipError if the change is malformed.
     """
     operations = change.as_v2().changes
     if not operations or operations == NO_OP_CHANGE.changes:
@@ -103,10 +103,11 @@ def _parse_replacement(operations: Sequence[ConfChangeSingle], context: bytes) -
 def apply_conf_change_entry(
     entry: Entry, cluster: Cluster
 ) -> tuple[ConfChange | ConfChangeV2, Cluster, MembershipError | None]:
-    """Apply a configuration entry, and return the Raft change, the new membership and any error.
+    """Apply a committed Raft configuration entry to the member list `cluster`. Return the change
+    for the Raft algorithm, the new member list, and an error or None.
 
-    A change that the membership refuses has no effect, on every node, and the error says why. A
-    change at or before the membership's index is already part of the membership.
+    An invalid change is turned into a no-op on every node, and the error says why. An entry at or
+    before `cluster.index` leaves the member list unchanged, because the list already includes it.
     """
     change = decode_conf_change(entry)
     if entry.index <= cluster.index:
@@ -116,7 +117,8 @@ def apply_conf_change_entry(
         if member_change is not None:
             return change, cluster.apply(entry.index, member_change), None
         if change.as_v2().leaves_joint:
-            # This is the leader's entry that completes the replacement of a voter.
+            # This empty configuration change ends Raft joint consensus. The leader appends it to
+            # complete the replacement of a voter.
             if not cluster.is_joint:
                 return NO_OP_CHANGE, cluster, None
             return change, cluster.left(entry.index), None

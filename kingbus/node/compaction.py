@@ -1,10 +1,10 @@
-"""Cuts the start of the log, and handles the snapshots that replace the removed entries.
+"""Implements Raft log compaction: deletes old entries from the start of the log, and creates and
+installs the snapshots that replace them.
 
-A leader makes a snapshot for a member that needs entries from before the log's start. The member
-replaces its own log and state by the snapshot (storage/snapshot_files.py), and has caught up once
-it has applied what the leader has committed. Without a state machine that makes snapshots the log
-is never cut, and snapshots are neither made nor accepted. This module must not depend on the Raft
-core, or on what the state means.
+The leader sends a snapshot to a member that needs deleted entries. That member replaces its log and
+state with the snapshot (storage/snapshot_files.py). If the state machine does not support
+snapshots, the log is never truncated. This module must not depend on the Raft algorithm, or on what
+the state means.
 """
 
 import time
@@ -32,11 +32,12 @@ into one network frame, and is enough for a GTID set of a million intervals.
 
 
 class LogCompaction:
-    """Truncates the start of the log, and makes and installs snapshots.
+    """Deletes purged entries from the start of the Raft log, and creates and installs Raft
+    snapshots.
 
-    The node's loop calls `make_snapshot`, `can_install` and `schedule_truncation`. Only the append
-    task calls `truncate_log` and `install`, so that the log is never cut or replaced during a
-    write.
+    The Raft driver's loop calls `make_snapshot`, `can_install` and `schedule_truncation`. Only the
+    task that writes the log calls `truncate_log` and `install`, so that the log is never truncated
+    or replaced during a write.
     """
 
     def __init__(
@@ -47,7 +48,8 @@ class LogCompaction:
         self._runner = runner
         # This is the first Raft index to keep while a truncation is pending, and 0 otherwise.
         self._cut_to = 0
-        # This is the index of the snapshot that is being installed, or 0 if there is none.
+        # This is the log index of the Raft snapshot that is being installed, or 0 if no
+        # installation is running.
         self._installing = 0
         self._installed = Broadcast()
         # The Raft index of the last installed snapshot, kept to report catch-up progress. It is
@@ -58,9 +60,11 @@ class LogCompaction:
     # --- making snapshots ---
 
     def make_snapshot(self, cluster: Cluster) -> Snapshot:
-        """Make a snapshot of the state at the log's start, with the current membership.
+        """Create a Raft snapshot for a member that needs deleted log entries. It holds the state
+        just before the first retained entry, and the current member list `cluster`.
 
-        Raises SnapshotTemporarilyUnavailableError while that state is not available.
+        Raises SnapshotTemporarilyUnavailableError if that state is not available yet, or is too
+        large to send.
         """
         assert self._snapshots is not None
         index, state = self._snapshots.make_snapshot()
@@ -79,10 +83,10 @@ class LogCompaction:
     # --- cutting the start of the log ---
 
     def schedule_truncation(self, applied: int) -> bool:
-        """Schedule the removal of purged entries from the start of the Raft log, and return whether
-        any are to be removed.
+        """Schedule the deletion of the Raft log entries that belong to purged binlog files, and
+        return whether a new deletion was scheduled.
 
-        No entry after `applied` is removed, the index that the Raft core knows to be applied.
+        `applied` is the last applied Raft index; later entries are never deleted.
         """
         if self._snapshots is None or self._installing or self._cut_to:
             return False
@@ -92,28 +96,32 @@ class LogCompaction:
         try:
             self._log.term(first - 1)
         except CorruptRecordError:
-            # Postpone the truncation until the damaged entry is repaired, because the truncation
-            # needs that entry's term.
+            # Postpone truncating the Raft log until the corrupt entry just before the new start is
+            # repaired, because the log must remember that entry's term.
             return False
         self._cut_to = first
         return True
 
     @property
     def is_to_be_cut(self) -> bool:
-        """Whether purged entries are waiting to be removed from the start of the Raft log."""
+        """Whether `schedule_truncation` has requested the deletion of old Raft log entries, and
+        `truncate_log` has not yet carried it out.
+        """
         return self._cut_to != 0
 
     @property
     def holds_purged_entries(self) -> bool:
-        """Whether the Raft log still contains entries that a purge has freed, whether or not their
-        removal is scheduled yet.
+        """Whether the Raft log still holds entries of binlog files that have been purged,
+        regardless of whether their deletion is scheduled yet.
         """
         snapshots = self._snapshots
         is_due = snapshots is not None and self._log.first_index() < snapshots.first_index
         return is_due or self.is_to_be_cut
 
     async def truncate_log(self) -> None:
-        """Remove the purged entries from the start of the Raft log."""
+        """Delete the entries of purged binlog files from the start of the Raft log, after syncing
+        the applied state to disk.
+        """
         assert self._snapshots is not None
         first = self._cut_to
         # Sync the applied state to disk before truncating the Raft log, because the removed entries
@@ -129,7 +137,9 @@ class LogCompaction:
     # --- installing snapshots ---
 
     def can_install(self, message: Message) -> bool:
-        """Return whether a peer's snapshot may be passed to the core, and log the reason if not."""
+        """Return whether the Raft snapshot in the leader's `message` can be installed on this node.
+        If not, log the reason; the caller then drops the message.
+        """
         reason = "this node's log is never cut"
         if self._snapshots is not None:
             if message.snapshot is None:
@@ -147,9 +157,11 @@ class LogCompaction:
     async def install(
         self, snapshot: Snapshot, write: Callable[[], Awaitable[None]], *, applied: int
     ) -> Cluster:
-        """Replace the log and the state by a snapshot, and return the snapshot's membership.
+        """Replace this node's Raft log and applied state with a snapshot from the leader, and
+        return the member list in that snapshot.
 
-        `write` replaces the log. Each step is durable before the next (storage/snapshot_files.py).
+        The callback `write` replaces the log on disk. Each step is synced before the next, so that
+        the installation can be completed after a crash (storage/snapshot_files.py).
         """
         assert self._snapshots is not None
         assert snapshot.index > applied, (snapshot.index, applied)
@@ -174,23 +186,29 @@ class LogCompaction:
 
     @property
     def is_installing(self) -> bool:
-        """Whether a snapshot is being installed."""
+        """Whether this node is currently replacing its log and state with a Raft snapshot from the
+        leader.
+        """
         return self._installing != 0
 
     async def wait_installed(self) -> None:
-        """Wait while a snapshot is being installed."""
+        """Wait until any running installation of a Raft snapshot has finished."""
         while self._installing:
             await self._installed.wait()
 
     # --- catching up after a snapshot ---
 
     def record_leader_commit(self, index: int) -> None:
-        """Record that a leader has committed everything up to `index`."""
+        """Record the Raft commit index that the leader has reported. After installing a snapshot,
+        this node has caught up once it has applied that index.
+        """
         if index > self._heard_commit:  # noqa: PLR1730  # `max` is a call, for every entry
             self._heard_commit = index
 
     def record_applied_index(self, index: int) -> None:
-        """Record that `index` was applied, which may complete the catch-up after a snapshot."""
+        """Record that the Raft log is applied up to `index`. If this node was catching up after a
+        snapshot and has now reached the leader's commit index, log that the catch-up is complete.
+        """
         if self._began_at and index >= self._heard_commit > self._began_at:
             _log.info("caught up from a snapshot", index=self._began_at, applied=index)
             self._began_at = 0

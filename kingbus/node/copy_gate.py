@@ -1,7 +1,8 @@
-"""Pauses Raft replication to a member that will copy a peer's files in bulk instead.
+"""Pauses Raft replication to a member that is so far behind that it copies another member's data
+files instead.
 
-The gate only drops messages and delays applying, as a network and a slow machine may, so Raft's
-safety does not depend on it. This module must not depend on how files are copied.
+The filter only drops messages and delays applying entries, as a bad network or a slow machine
+might, so it cannot break Raft's safety. This module must not depend on how files are copied.
 """
 
 from collections.abc import Callable, Iterator
@@ -21,16 +22,17 @@ class BulkCopyMessageFilter:
     def __init__(self, last_index: Callable[[], int]) -> None:
         self._last_index = last_index
         self.entries_min = 0
-        """While this member lacks at least this many committed entries, it declines the leader's
-        appends and copies a peer's files instead. 0 turns that off.
+        """If this member is at least this many committed Raft entries behind, it ignores the
+        leader's append messages and copies another member's data files instead. 0 disables such
+        copying.
         """
         self.committed = 0
         """The highest Raft commit index that this member has seen in a leader's append messages."""
         self.declined = Broadcast()
         self.is_copying = False
         self.is_engaged = False
-        """Whether Raft messages must be filtered, because this member is copying a peer's files or
-        is about to.
+        """Whether outgoing Raft messages need filtering, because this member is catching up by
+        copying another member's data files, or is about to do so.
         """
         self._copy_ended = Broadcast()
 
@@ -39,7 +41,10 @@ class BulkCopyMessageFilter:
         return 0 < self.entries_min <= self.committed - self._last_index()
 
     def admits_message(self, message: Message) -> bool:
-        """Return whether a peer's message may be passed to the Raft core."""
+        """Return whether an incoming Raft message should be processed. Appends are dropped if this
+        member is far enough behind to copy another member's files, and leadership transfers are
+        dropped during that copy.
+        """
         is_append = message.type is MessageType.APP
         if is_append:
             self.committed = max(self.committed, message.commit)
@@ -50,8 +55,9 @@ class BulkCopyMessageFilter:
         return not (self.is_copying and message.type is MessageType.TIMEOUT_NOW)
 
     def filter_outgoing_messages(self, messages: list[Message]) -> list[Message]:
-        """Filter the outgoing Raft messages. A member that is copying a peer's files still votes,
-        but does not stand for election.
+        """Adjust the outgoing Raft messages of a member that catches up by copying another member's
+        files. Heartbeat responses tell the leader to stop sending entries, and pre-vote requests
+        are dropped so that the member does not start an election.
         """
         for message in messages:
             if message.type is MessageType.HEARTBEAT_RESP:
@@ -65,8 +71,8 @@ class BulkCopyMessageFilter:
 
     @contextmanager
     def pause_applying_during_copy(self) -> Iterator[None]:
-        """Suspend applying Raft entries during the block, in which a peer's files are copied to
-        replace the local database.
+        """Stop applying Raft entries for the duration of the `with` block, in which this member
+        replaces its database with files copied from another member.
         """
         self.is_copying = self.is_engaged = True
         try:

@@ -1,6 +1,7 @@
-"""Sets up the Raft core: its parameters, its view of the log, its logger and its initial state.
+"""Configures the Raft library (`kingbus.raft`) for a node: its parameters, storage adapter, logger
+and initial state.
 
-This module must not depend on the loop that drives the core.
+This module must not depend on `RaftDriver`.
 """
 
 import logging
@@ -29,8 +30,8 @@ class CoreLogger:
         self._logger = logging.getLogger("kingbus.raft")
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """Discard a debug message, because the Raft core logs details of every peer message at this
-        level.
+        """Discard a debug message from the Raft library, which would otherwise log several lines
+        for every message between members.
         """
 
     def info(self, msg: str, /, *args: object) -> None:
@@ -72,10 +73,10 @@ class RaftStorageAdapter:
 
 
 def to_raft_conf_state(cluster: Cluster) -> ConfState:
-    """Convert the cluster's membership to Raft's lists of voters and learners.
+    """Convert the cluster's member list to a Raft `ConfState` with the ids of voters and learners.
 
-    A joint configuration, which exists during a replacement, is marked so that the leader ends it
-    automatically.
+    While a voter is being replaced, `auto_leave` is set, so that the leader ends joint consensus by
+    itself.
     """
     return ConfState(
         voters=cluster.voters,
@@ -86,9 +87,10 @@ def to_raft_conf_state(cluster: Cluster) -> ConfState:
 
 
 def initial_hard_state(recorded: HardState, *, applied: int, log: Log) -> HardState:
-    """Return the hard state to start from, in which all applied entries count as committed.
+    """Return the Raft term, vote and commit index with which a node starts. The `recorded` commit
+    index is raised to `applied`, because applied entries must have been committed.
 
-    Raises RestartError if the log lacks committed or unapplied entries.
+    Raises RestartError if committed or not yet applied entries are missing from the Raft log.
     """
     commit = max(recorded.commit, applied)
     first, last = log.first_index(), log.last_index()
@@ -117,10 +119,10 @@ def build_raft_config(
     random: random_module.Random,
     settings: NodeSettings,
 ) -> RaftConfig:
-    """Build the configuration of the Raft core.
+    """Build the configuration of the Raft library for this member.
 
-    Pre-vote and check-quorum are on, proposals are never forwarded (only the leader knows what to
-    propose), and a removed leader steps down as soon as it applies its removal.
+    Pre-vote and check-quorum are enabled. Followers do not forward proposals, because only the
+    leader creates them. A leader steps down as soon as it applies its own removal from the cluster.
     """
     return RaftConfig(
         id=member_id,

@@ -1,12 +1,11 @@
-"""Checks that a node that wants to join can be reached at its peer URL (the "dial back").
+"""Verifies that a node that asks to join the cluster is reachable at the peer URL it has given.
 
-Before a leader adds a node that asked to join, it dials the node's peer URL, where the node must
-answer with the token from its request. Otherwise a wrong address, a closed port or another node at
-that address would become a member that counts in majorities and never answers. This module has both
-sides: the joining node's answer and the leader's call. It must not depend on how the request
-reached the leader.
+Before adding the node, the leader connects back to that URL, and expects the token from the join
+request. Otherwise a wrong address would become a member that counts towards the Raft majority but
+never answers. The same check authenticates a node that replaces a removed member, before it is sent
+the cluster's secret key.
 
-A node that replaces a member has no secret, so it gets the cluster key by the same proof.
+This module implements both sides. It must not depend on how the join request reached the leader.
 """
 
 import json
@@ -28,7 +27,8 @@ from kingbus.transport.errors import CallRefusedError, TransportError
 from kingbus.transport.security import Security
 from kingbus.transport.transport import Transport
 
-# A token of this length cannot be guessed in the few seconds for which it is valid.
+# This is the size of the random token with which a joining node identifies itself when the leader
+# connects back to it. It cannot be guessed in the few seconds for which it is valid.
 DIAL_BACK_TOKEN_BYTES = 16
 
 
@@ -104,10 +104,11 @@ def is_replacement_member(member: Member, cluster: Cluster) -> bool:
 
 
 def dial_back_token(secret: bytes) -> str:
-    """Return the token with which a new node proves that it listens at its peer URL, for a request
-    that contains `secret`.
+    """Derive the token that a new node returns when a member connects back to its peer URL, which
+    proves that this node sent the request containing `secret`.
 
-    The token is a hash, because anybody can ask the peer port for it.
+    The token is a hash of the secret, because anybody who connects to the node's peer port can read
+    the token.
     """
     return sha256(secret).hexdigest()
 

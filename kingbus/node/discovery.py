@@ -1,8 +1,9 @@
-"""Implements the peer calls `cluster` and `health`, by which members report on the cluster.
+"""Implements two RPCs on a node's peer port: `cluster` returns the member list, and `health`
+returns the node's Raft role.
 
-Nodes that are not members may call both, because a node that starts or joins knows only an address.
-In a cluster that requires certificates, such a node sees other members only if it has the name of
-an expected member. Bodies are JSON, and ids are hexadecimal. This module must not depend on
+Non-members may call them, because a starting or joining node knows only an address. If the cluster
+requires TLS certificates, a non-member gets the full member list only by naming a member that was
+added but has never run. Bodies are JSON, with hexadecimal ids. This module must not depend on
 sockets.
 """
 
@@ -31,12 +32,13 @@ PEER_QUERY_SECONDS_MAX = 3.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterAnswer:
-    """A member's reply to the `cluster` call: the membership, the leader, and who has taken part.
+    """A member's description of its cluster, sent to a node that is starting or joining: the member
+    list, the leader, and the members known to have run before (`bootstrapped`).
 
-    `key_id` identifies the announced cluster key without revealing it (empty if unknown).
-    `origin_id` is the cluster id that replicas and the source know, if it differs from the current
-    id. `acknowledged` maps members to the newest term and index that they acknowledged to this
-    member while it led. `requires_tls` is true if members refuse peers without a certificate.
+    `key_id` identifies the cluster's secret key without revealing it, and is empty if unknown.
+    `origin_id` is the cluster's original id, if a recovery has changed the id. `acknowledged` maps
+    each member to the newest Raft term and index that it acknowledged while the replying member was
+    leader. `requires_tls` says whether members must present certificates.
     """
 
     cluster: Cluster
@@ -49,7 +51,7 @@ class ClusterAnswer:
     requires_tls: bool = False
 
     def encode(self) -> bytes:
-        """Encode the answer as JSON."""
+        """Encode this description of the cluster as the JSON body of the `cluster` RPC reply."""
         cluster = self.cluster
         return json.dumps(
             {
@@ -131,10 +133,12 @@ def register_discovery_calls(
     origin_id: int = 0,
     requires_tls: Callable[[], bool] = lambda: False,
 ) -> None:
-    """Register this node's handlers for the peer calls `cluster` and `health`.
+    """Register the `cluster` and `health` RPC handlers, with which other nodes query this node for
+    the member list and its Raft role.
 
-    `took_part` returns whether a member has ever announced itself in the applied log, and `key_id`
-    returns the id of the cluster key announced there. For `origin_id`, see `ClusterAnswer`.
+    `took_part` returns whether the Raft log shows that a member has run before. `key_id` returns
+    the id of the cluster's secret key. `origin_id` is the cluster's original id, if a recovery has
+    changed the id.
     """
 
     async def cluster(caller: int, body: bytes) -> bytes:
@@ -208,9 +212,11 @@ async def ask_cluster(
     ssl_context: ssl.SSLContext | None = None,
     dial: Dial = dial,
 ) -> ClusterAnswer:
-    """Ask the member at a peer URL about the cluster. Raises a TransportError on failure.
+    """Fetch the cluster's member list and leader from the member at the peer URL `url`. Raises
+    TransportError on failure.
 
-    `name` is the name of the asking node. A node that is already a member also passes a `hello`.
+    `name` is the calling node's name. A caller that is already a member identifies itself with the
+    handshake message `hello`.
     """
     reply = await call_url(
         url,

@@ -4,13 +4,16 @@ from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 
 
 class NodeError(KingbusError):
-    """Base class of the node's errors."""
+    """The base class of errors from a node's Raft layer, such as a missing leader or a refused
+    startup.
+    """
 
 
 class NotLeaderError(NodeError):
-    """The request needs the leader, and this node is not. `leader_id` is 0 if no leader is known.
+    """A request that only the Raft leader can handle was made on another node. `leader_id` is the
+    leader's member id, or 0 if no leader is known.
 
-    Nothing was done here, so the request may be forwarded to the leader.
+    The request had no effect, so it can safely be forwarded to the leader.
     """
 
     hint = "Ask the leader."
@@ -49,19 +52,23 @@ class EntryTooLargeError(NodeError):
 
 
 class DialBackError(NodeError):
-    """A node that wants to join does not answer at its peer-url; nothing was changed."""
+    """A node's request to join the cluster is refused, because the leader could not reach that node
+    at its `peer-url`. The member list is unchanged.
+    """
 
     hint = "peer-url must be an address at which the other members reach this node."
 
 
 class LeaderRemovalError(NodeError):
-    """The leader would be removed or moved, but no other member can take over."""
+    """The Raft leader cannot be removed or given a new URL, because it must first hand over
+    leadership and no other member can take over.
+    """
 
     hint = "Bring another voter up, or transfer leadership by hand, then try again."
 
 
 class TransferError(NodeError):
-    """Leadership was not transferred; the old leader continues."""
+    """A transfer of Raft leadership to another member has failed or was refused."""
 
     hint = "Check that the member is up and has caught up, then try again."
 
@@ -73,23 +80,31 @@ class MembershipBusyError(NodeError):
 
 
 class NotCaughtUpError(NodeError):
-    """A learner cannot be promoted before it has caught up."""
+    """A Raft learner cannot be promoted to voter, because its log is still too far behind the
+    leader's.
+    """
 
     hint = "Try again when its log has caught up with the leader's."
 
 
 class LaggingVoterError(NotCaughtUpError):
-    """Commits would have to wait for a voter that has not caught up."""
+    """A membership change or leadership transfer is refused, because the cluster would then depend
+    on a voter whose Raft log is far behind. Commits would stall until that voter caught up.
+    """
 
     hint = "Try again when it has caught up: `kingbus cluster upgrade-check` shows what it lacks."
 
 
 class RestartError(NodeError):
-    """The node cannot start from this data directory, or not with this configuration."""
+    """A node cannot restart, because its data directory is inconsistent or does not match its
+    configuration.
+    """
 
 
 class StaleDirectoryError(NodeError):
-    """This member's log ends before what it acknowledged: an older copy of it was restored."""
+    """This member's Raft log lacks entries that the member has already acknowledged, probably
+    because an older copy of its data directory was restored.
+    """
 
     hint = (
         "This directory lacks entries that the member has acknowledged. Restore the newest"
@@ -98,7 +113,9 @@ class StaleDirectoryError(NodeError):
 
 
 class BootstrapError(NodeError):
-    """A new member cannot start or join as configured."""
+    """A node without a Raft log cannot create or join a cluster, for example because
+    `initial-cluster` conflicts with the running members.
+    """
 
 
 class MemberRemovedError(NodeError):

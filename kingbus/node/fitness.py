@@ -12,11 +12,15 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 SLOW_WRITE_SECONDS: Final = 0.1
-"""A disk whose writes take less than this never counts as slow. All delays are in seconds."""
+"""A member whose Raft log writes take less than this many seconds never counts as having a slow
+disk when leadership is reassigned.
+"""
 SLOW_DISK_DELAY_RATIO: Final = 3
 HUNG_WRITE_SECONDS: Final = 1.5
 SUCCESSOR_WRITE_SECONDS_MAX: Final = 0.5
-"""A voter whose writes take this long may not store its vote before the election is over."""
+"""A voter whose Raft log writes take at least this many seconds is normally not offered leadership,
+because it might not persist its vote before the election times out.
+"""
 FORCED_HANDOVER_SECONDS: Final = 10.0
 """Once a disk write of the leader has hung this long, leadership is offered even to a voter whose
 own disk is slow.
@@ -24,14 +28,18 @@ own disk is slow.
 
 
 class SourceAccessLevel(IntEnum):
-    """How far a member gets when it connects to a source. A higher value is better."""
+    """How far a cluster member gets when it tries to connect and log in to a source MySQL server.
+    Members with a higher level are preferred as Raft leader.
+    """
 
     NONE = 0
     GREETING = 1
-    """The source sends its greeting, but the member could not log in."""
+    """The member can connect to the source MySQL server and receives its handshake, but could not
+    log in.
+    """
     LOGIN = 2
     SESSION = 3
-    """The member already has an open session on the source."""
+    """The member is already logged in to the source MySQL server on an open connection."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,20 +51,26 @@ class VoterHealth:
     is_disk_full: bool | None = None
     """Whether the voter's disk is full, or None if the voter has not reported that."""
     is_damaged: bool = False
-    """Whether the voter's log has damage that the voter could not repair."""
+    """Whether the voter's Raft log has corrupt data on disk that the voter could not repair."""
     source_access_by_channel: Mapping[str, SourceAccessLevel] = field(default_factory=dict)
-    """The voter's access to the source of each channel whose receiver is started."""
+    """How well this voter can reach each source MySQL server, by the name of the replication
+    channel. Only channels whose replication is started are included.
+    """
     semi_sync_channels: frozenset[str] = frozenset()
-    """The names of the channels whose source waits for the relay's semi-sync acknowledgements."""
+    """The names of the replication channels whose source server blocks commits until kingbus sends
+    a semi-sync acknowledgement.
+    """
     delay: float = 0.0
-    """How many seconds the voter takes to store an entry."""
+    """How many seconds this voter takes to write a new Raft entry to its disk."""
     waiting: float = 0.0
-    """For how many seconds the voter has lacked an entry that the leader has appended."""
+    """For how many seconds the leader has been waiting for this voter to store a new Raft entry; 0
+    if the voter is up to date.
+    """
 
 
 class VoterFaults(NamedTuple):
-    """The faults that keep a voter from leading well, the gravest first. A lower tuple is
-    better.
+    """The faults that make a voter a poor Raft leader, with the most serious in the first field.
+    Voters are ranked by comparing these tuples, and the lower tuple is better.
     """
 
     cannot_write_log: bool
@@ -67,7 +81,9 @@ class VoterFaults(NamedTuple):
 
 
 def find_fitter_voters(leader: VoterHealth, others: Mapping[int, VoterHealth]) -> dict[int, str]:
-    """Return the voters that should take over, each mapped to the leader's fault as the reason."""
+    """Return the voters that would make a better Raft leader than the current leader, by member id.
+    Each value is the leader's fault that justifies the transfer, such as "the disk is full".
+    """
     found = {}
     for member_id, other in others.items():
         if other.is_disk_full or other.waiting >= SUCCESSOR_WRITE_SECONDS_MAX:
@@ -104,7 +120,9 @@ def find_fitter_voters(leader: VoterHealth, others: Mapping[int, VoterHealth]) -
 def successor_sort_key(
     voter: VoterHealth, leader: VoterHealth, others: Mapping[int, VoterHealth]
 ) -> tuple[int, ...]:
-    """Return the sort key by which a successor is chosen among `others`. The lowest key wins."""
+    """Return a sort key that ranks `voter` as the next Raft leader by its disk health and its
+    access to the source servers. The voter with the lowest key among `others` is chosen.
+    """
     # Ignore write delays up to `SLOW_WRITE_SECONDS`. Delays are sampled once per Raft tick, so even
     # an entry that is just in transit can appear to be delayed that long.
     is_slow = voter.delay > SLOW_WRITE_SECONDS and any(

@@ -34,10 +34,11 @@ LOG_READ_BYTES = 4 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SurvivingMember:
-    """The stored state of the stopped member that becomes the new cluster.
+    """The Raft state on disk of the stopped member from which `kingbus storage recover
+    --force-new-cluster` builds a new one-member cluster.
 
-    `cluster` is the membership at the end of its log. `has_interrupted_attempt` is true if an
-    earlier attempt to force a new cluster was interrupted.
+    `cluster` is the member list as of the member's last log entry. `has_interrupted_attempt` is
+    true if an earlier run of that command did not finish.
     """
 
     identity: NodeIdentity
@@ -59,9 +60,10 @@ class SurvivingMember:
 
 
 def examine(identity: NodeIdentity, database: StateStore, log: LogStore) -> SurvivingMember:
-    """Read the member's data without changing it; `log` may be open for reading. Blocks.
+    """Read the member list and Raft state of a stopped member, before `--force-new-cluster` turns
+    it into a new cluster. Does blocking I/O, and changes nothing.
 
-    Raises RestartError if log and database do not match.
+    Raises RestartError if the member's Raft log and database are inconsistent.
     """
     members, applied = database.members(), database.applied()
     if applied > log.last_index():
@@ -107,9 +109,10 @@ def _read_entries_from(log: LogStore, begin: int) -> Iterator[Entry]:
 
 
 def plan_single_voter_entries(survivor: SurvivingMember) -> list[Entry]:
-    """Return the log entries that make this member the only voter, or none if it already is.
+    """Return the Raft configuration entries that remove all other members, so that the surviving
+    member becomes the only voter. The list is empty if that is already so.
 
-    Raises RestartError if the survivor is no longer a member.
+    Raises RestartError if the survivor's own log says that it was removed.
     """
     cluster, index = survivor.cluster, survivor.last_index
     term = max(survivor.hard_state.term, survivor.last_term) + 1
@@ -149,11 +152,11 @@ def convert_to_new_cluster(
     *,
     cluster_id: int,
 ) -> None:
-    """Turn the survivor into a new cluster by updating its identity, log and database. Blocks.
+    """After the majority of a cluster is lost, rewrite the surviving member's identity file, Raft
+    log and database so that it forms a new one-member cluster. Does blocking I/O.
 
-    `cluster_id` is the new cluster's id, unless an interrupted attempt has already chosen one.
-    Raises the errors of `plan_single_voter_entries` and of storage, and may be repeated after any
-    of them.
+    `cluster_id` is the new cluster's id, unless an interrupted attempt has already chosen an id.
+    Raises RestartError or a storage error, after which the call can safely be repeated.
     """
     changes = plan_single_voter_entries(survivor)
     identity = survivor.identity

@@ -37,9 +37,11 @@ SURVEY_BACKOFF_SECONDS: Final = 0.1, 1.0
 asks the other voters about their health again.
 """
 TRANSFER_BACKOFF_SECONDS: Final = 1.0, 60.0
-"""The first and the longest pause before leadership is transferred again.
+"""The initial and the maximum pause before an unhealthy leader tries again to hand over Raft
+leadership.
 
-The pause follows a transfer that failed, or whose target did not report whether it has disk space.
+The pause follows a failed transfer, or a transfer to a voter that did not report whether its disk
+is full.
 """
 
 
@@ -64,9 +66,11 @@ class LeaderHealthMonitor(Protocol):
 
 
 class Handover:
-    """Transfers leadership to another voter. This class only reads from the Raft core.
+    """Transfers Raft leadership to another voter, on request or automatically when another voter is
+    healthier than the leader.
 
-    `connection_to` returns the state of the connection to a member.
+    The callback `connection_to` returns the state of the network connection to a member. This class
+    changes Raft state only through `driver`.
     """
 
     def __init__(
@@ -92,15 +96,15 @@ class Handover:
         self._tried: set[int] = set()
 
     def begin_leading(self) -> None:
-        """Forget the write delays of earlier terms, because this node has just become the
-        leader.
+        """Discard the voters' disk write delays that were measured in earlier Raft terms. Called
+        when this node becomes the leader.
         """
         self._delays.clear()
         self._survey_at = 0.0
 
     def tick(self, *, written: int) -> None:
-        """Measure the voters' disk write delays, and start looking for a better leader if this
-        leader has a problem.
+        """On each Raft tick of the leader, update each voter's disk write delay. If the leader has
+        a health problem, wake the task that looks for a better leader.
 
         `written` is the last Raft index on the leader's own disk.
         """
@@ -125,7 +129,9 @@ class Handover:
             self._due.set()
 
     async def run(self) -> None:
-        """Transfer leadership whenever another voter is fitter to lead. Runs until cancelled."""
+        """Whenever this leader has a health problem such as a full disk, transfer Raft leadership
+        to a healthier voter if there is any. Runs until cancelled.
+        """
         while True:
             await self._due.wait()
             term = self._raw.term
@@ -159,11 +165,12 @@ class Handover:
         self._retry_at = trio.current_time() + self._retries.next_delay()
 
     async def transfer(self, member_id: int | None = None) -> int:
-        """Transfer leadership to a voter, by default the fittest, and return the new leader's id.
+        """Transfer Raft leadership to the voter `member_id`, or by default to the healthiest voter,
+        and return the new leader's id.
 
-        Raises TransferError if no voter can take over, or none did within two election timeouts. A
-        voter that is down is not tried, because nothing can be proposed during a transfer. For the
-        same reason a named voter that lags is refused, with LaggingVoterError.
+        Raises TransferError if no voter can take over, or if leadership has not moved within two
+        election timeouts. Because writes are blocked during a transfer, a voter that is down is
+        never tried, and a lagging `member_id` raises LaggingVoterError.
         """
         driver = self._driver
         driver.check_leader()
@@ -245,8 +252,9 @@ class Handover:
         def order(member_id: int) -> tuple[float, ...]:
             progress, connection = self._raw.progress(member_id), self._connection_to(member_id)
             since = connection.connected_since if connection is not None else None
-            # Among equally fit voters, prefer the most up-to-date voter, then the voter that has
-            # been connected longest, as swarmkit does.
+            # Among equally healthy voters, choose as the next leader the voter with the longest
+            # Raft log, and then the voter that has been connected longest, as Docker's swarmkit
+            # does.
             return (
                 member_id in tried,
                 *successor_sort_key(others[member_id], own, others),

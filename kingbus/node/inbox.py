@@ -1,7 +1,9 @@
-"""A bounded queue of the Raft messages from peers that wait for the node's loop.
+"""A bounded queue for the Raft messages that other members have sent and that this node has not
+processed yet.
 
-Messages beyond the maximum number are dropped, as on a network. At the maximum of bytes the
-transport stops reading. This module must not depend on what the messages mean.
+When the queue holds too many messages, new messages are dropped, which Raft tolerates. When it
+holds too many bytes, the transport stops reading. This module must not depend on what the messages
+mean.
 """
 
 from collections import deque
@@ -14,8 +16,9 @@ INBOX_MESSAGES_MAX = 4096
 would mostly hold outdated messages.
 """
 INBOX_BYTES_MAX = 32 << 20
-"""Above this many waiting bytes, no more appends are read from peers. The limit is twice what one
-leader keeps in flight.
+"""While the queue of incoming Raft messages holds more than this many bytes, the node stops reading
+append messages from the network. The limit is twice what a leader may have in flight to one
+follower.
 """
 
 

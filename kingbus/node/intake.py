@@ -21,15 +21,18 @@ APPEND_SLICE_ENTRIES_MAX: Final = 512
 because it could fill several log segment files at once.
 """
 RECORD_OVERHEAD_BYTES: Final = 128
-"""An upper bound on the bytes that the log's record format adds to each entry."""
+"""An upper bound on the bytes of headers and framing that each Raft entry needs on disk in addition
+to its data.
+"""
 
 
 class AppendThrottle:
-    """Delays the leader's Raft appends while this member catches up, so that it does not store
-    entries faster than it can apply them.
+    """Delays the leader's Raft append messages while this member catches up, so that it does not
+    store entries faster than it can apply them.
 
-    The queued appends are all from one leader, and have no gap. `backlog` returns how many
-    committed entries are not applied yet. `written` returns the last index on the disk.
+    The delayed messages come from one leader, and have consecutive indexes. The callback `backlog`
+    returns the number of committed but unapplied entries, and `written` returns the last Raft index
+    on disk.
     """
 
     def __init__(
@@ -47,18 +50,19 @@ class AppendThrottle:
         self._backlog = backlog
         self._written = written
         self._is_learner = is_learner
-        # Each item is the last index and the size of an append that is not on disk yet.
+        # Each item is (last Raft index, size in bytes) for an append message that was released for
+        # processing but is not on disk yet.
         self._unwritten: deque[tuple[int, int]] = deque()
         self._unwritten_bytes = 0
 
     def put(self, message: Message) -> bool:
-        """Delay an append from the leader if this member is catching up. Return False if the Raft
-        core should process the append at once.
+        """Queue a Raft append message from the leader if this member is catching up, and return
+        True. Return False if the caller should process the message immediately.
         """
         waiting, entries = self.waiting, message.entries
         if waiting and message.index != waiting[-1].entries[-1].index:
-            # Drop the delayed appends, because the new one does not follow them: the leader has
-            # started over, or a message was lost.
+            # Drop the delayed Raft append messages, because the new message does not continue their
+            # indexes. Either the leader is resending from an earlier index, or a message was lost.
             self.clear()
         if not waiting:
             is_old = bool(entries) and entries[0].index <= message.commit
@@ -73,9 +77,11 @@ class AppendThrottle:
         return True
 
     def pop_ready_appends(self, last_index: Callable[[], int]) -> Iterator[Message]:
-        """Yield the delayed appends that may be stored now.
+        """Remove and yield the delayed Raft append messages for which there is now enough disk
+        space.
 
-        The caller passes each append to the Raft core, whose last index `last_index` returns.
+        The caller must pass each message to the Raft algorithm. `last_index` returns the last index
+        of the Raft log, including entries not yet on disk.
         """
         unwritten, written = self._unwritten, self._written()
         while unwritten and min(unwritten[0][0], last_index()) <= written:
@@ -95,5 +101,7 @@ class AppendThrottle:
             yield self.waiting.popleft()
 
     def clear(self) -> None:
-        """Drop all delayed appends. That is safe, because a network might lose them too."""
+        """Drop all delayed Raft append messages. That is safe, because the leader resends lost
+        messages.
+        """
         self.waiting.clear()

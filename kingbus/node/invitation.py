@@ -34,15 +34,17 @@ from kingbus.transport.transport import Transport
 
 INVITE_CALL_METHOD: Final = "invite"
 INVITATION_INTERVAL_SECONDS: Final = 0.5
-# Peeking at this many bytes is enough to see the whole first message of a TLS client.
+# Peeking at this many bytes of a new connection is enough to see a complete TLS ClientHello.
 _TLS_PEEK_BYTES: Final = 4096
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Invitation:
-    """A message that tells an empty node that a cluster has a member `name` at `peer_url`.
+    """A message from a running cluster to a node with an empty data directory, telling the node
+    that it is registered as the member `name` at `peer_url`. The node then tries to join instead of
+    creating a second cluster.
 
-    The member `sender`, which sent the message, answers at `sender_url`.
+    `sender` and `sender_url` identify the member to contact.
     """
 
     name: str
@@ -52,8 +54,8 @@ class Invitation:
 
     @classmethod
     def decode(cls, body: bytes) -> "Invitation":
-        """Parse an invitation from the JSON body of a peer's request. Raises CallRefusedError if
-        the body is malformed.
+        """Parse the JSON body of an `invite` RPC, with which a cluster tells an empty node that it
+        is a member. Raises CallRefusedError if the body is malformed.
         """
         try:
             found = json.loads(body)
@@ -68,7 +70,9 @@ class Invitation:
 
     @property
     def members(self) -> tuple[tuple[str, tuple[str, ...]], ...]:
-        """The invited member and the sender, in the form of initial-cluster."""
+        """The (name, peer URLs) pairs of the invited node and of the inviting member, for use as
+        the `initial-cluster` setting when the node joins.
+        """
         return (self.name, (self.peer_url,)), (self.sender, (self.sender_url,))
 
 
@@ -78,10 +82,11 @@ async def invite_absent_members(
     connected: Callable[[], Collection[int]],
     dial: Dial,
 ) -> None:
-    """Send invitations to the members that are not connected, until cancelled.
+    """Periodically send an `invite` RPC to each disconnected member, until cancelled. A node that
+    starts at that address with an empty data directory then learns of this cluster, instead of
+    creating a second cluster.
 
-    Every member sends them, not only the leader: even while a cluster has no leader, an empty node
-    must not start a second cluster.
+    Every member sends these messages, so that this also works while there is no leader.
     """
     calling: set[int] = set()
 
@@ -111,7 +116,9 @@ async def invite_absent_members(
 
 
 class InvitationListener:
-    """Observes who connects to the peer port of the node `name`, which is not a member yet."""
+    """Listens on the peer port of a node that starts with an empty data directory, to detect
+    whether an existing cluster already has a member `name` at this address.
+    """
 
     def __init__(self, name: str, security: Security) -> None:
         self._name = name
@@ -135,8 +142,8 @@ class InvitationListener:
         return has_dialled and not self._is_for_another
 
     async def wait_for_invitation(self, listener: trio.SocketListener) -> None:
-        """Accept connections on the peer port until a cluster invites this empty node to join, and
-        store that in `invitation`.
+        """Accept connections on the peer port until an existing cluster sends an `invite` RPC that
+        names this node. Store that message in `invitation`.
         """
         transport = Transport(
             member_id=0,
@@ -157,8 +164,8 @@ class InvitationListener:
 
         async def accept(stream: trio.SocketStream, visitor: ConnectionSlot) -> None:
             with suppress(OSError), trio.move_on_after(PEER_QUERY_SECONDS_MAX):
-                # The server name that a TLS client asks for is sent unencrypted, so a peek finds
-                # it.
+                # Detect a cluster member by the server name (SNI) in its TLS ClientHello. That name
+                # is unencrypted, so peeking at the socket finds it.
                 if CLUSTER_NAME.encode() in await stream.socket.recv(
                     _TLS_PEEK_BYTES, socket.MSG_PEEK
                 ):

@@ -1,9 +1,9 @@
-"""Whether this member has caught up with the leader, judged by time.
+"""Measures how many seconds this member lags behind the Raft leader.
 
-A follower cannot tell from the leader's messages: a heartbeat's commit index is capped at what the
-follower has, and an append may have waited behind many others. So it asks for a read index, which
-leaders of all versions answer, and measures how long it takes to apply that index. A commit would
-wait as long if it needed this member, whatever the number and size of the entries.
+A follower cannot see its lag in the leader's normal messages: a heartbeat's commit index is capped
+at the follower's own log, and an append may have been queued for long. So the follower requests the
+leader's commit index with Raft's ReadIndex, and times how long it takes to apply that index. A
+commit that depended on this member would be delayed by the same time.
 """
 
 from collections.abc import Awaitable, Callable
@@ -15,14 +15,18 @@ import trio
 from kingbus.node.errors import NodeError
 
 CAUGHT_UP_LAG_SECONDS: Final = 1.0
-"""A voter counts as caught up once it applies every committed entry within this time."""
+"""A lagging Raft voter counts as caught up again once it applies the leader's committed entries
+within this many seconds.
+"""
 BEHIND_LAG_SECONDS: Final = 5.0
 """A member counts as behind once applying a committed Raft entry takes longer than this. The margin
 over `CAUGHT_UP_LAG_SECONDS` prevents flapping under load. For a learner, which no commit waits for,
 this is the only limit.
 """
 LEADER_SILENCE_SECONDS_MAX: Final = 10.0
-"""After this long without an answer from a leader, a member no longer counts as caught up."""
+"""A member no longer counts as caught up if no Raft leader has reported its commit index for this
+many seconds.
+"""
 FAR_BEHIND_ENTRIES: Final = 2048
 """A member with more unapplied Raft entries than this counts as catching up. Applying this many
 takes a third of a second.
@@ -43,14 +47,16 @@ class MemberLag:
 
     @property
     def is_known_to_be_behind(self) -> bool:
-        """Whether the member is known to be behind, as opposed to merely having no news of a
-        leader.
+        """Whether this member has measured a lag of more than `BEHIND_LAG_SECONDS` behind the Raft
+        leader. False if the member simply gets no answer from a leader.
         """
         return self.seconds > BEHIND_LAG_SECONDS
 
 
 class LagEstimate:
-    """Computes the lag from when the leader reported a commit index and when it was applied."""
+    """Estimates a follower's lag as the time between the Raft leader reporting its commit index and
+    the follower applying that index.
+    """
 
     def __init__(self) -> None:
         self._had_caught_up = False
@@ -58,19 +64,25 @@ class LagEstimate:
         self._since = 0.0
 
     def record_commit_index_reported(self, now: float) -> None:
-        """Record that the leader has reported its commit index."""
+        """Start timing this member's lag, because the Raft leader has reported its commit index at
+        the time `now`.
+        """
         self._had_caught_up = self.lag(now).has_caught_up
         self._is_waiting, self._since = True, now
 
     def record_commit_index_applied(self, now: float, *, is_learner: bool = False) -> None:
-        """Record that this member has applied the commit index that the leader last reported."""
+        """Finish a lag measurement, because this member has applied the commit index that the Raft
+        leader last reported. The elapsed time decides whether the member counts as caught up.
+        """
         lag = self.lag(now)
         limit = BEHIND_LAG_SECONDS if lag.has_caught_up or is_learner else CAUGHT_UP_LAG_SECONDS
         self._had_caught_up = lag.seconds <= limit
         self._is_waiting, self._since = False, now
 
     def lag(self, now: float) -> MemberLag:
-        """Return the member's lag at the time `now`."""
+        """Return how many seconds this member lags behind the Raft leader at the time `now`, and
+        whether it counts as caught up.
+        """
         passed = now - self._since
         limit = BEHIND_LAG_SECONDS if self._is_waiting else LEADER_SILENCE_SECONDS_MAX
         return MemberLag(
@@ -80,9 +92,10 @@ class LagEstimate:
 
 
 class LagMonitor:
-    """Measures this member's lag by asking the leader for its commit index.
+    """Measures this member's lag by periodically asking the Raft leader for its commit index, and
+    timing how long that index takes to be applied here.
 
-    Start `run` beside the Raft driver, whose methods are passed to the constructor.
+    The constructor takes callbacks into `RaftDriver`. Start `run` as a background task.
     """
 
     def __init__(
@@ -114,8 +127,8 @@ class LagMonitor:
         return MemberLag() if self._leads() else self._evidence.lag(trio.current_time())
 
     async def run(self) -> None:
-        """Ask for the leader's commit index and time how long applying it takes, until
-        cancelled.
+        """Repeatedly ask the Raft leader for its commit index, and measure how long this member
+        takes to apply that index. Runs until cancelled.
         """
         while True:
             try:

@@ -41,19 +41,23 @@ class RaftLeaderInterface(Protocol):
         ...
 
     def check_leader(self) -> None:
-        """Raise NotLeaderError unless this node leads."""
+        """Raise NotLeaderError unless this node is the Raft leader."""
         ...
 
     def propose_change(self, change: ConfChangeV2) -> Proposal:
-        """Append a membership change; the caller has checked that it is allowed now."""
+        """Append a membership change to the Raft log, and return a `Proposal` on which to await the
+        result. The caller must have checked that the change is allowed.
+        """
         ...
 
     def begin_transfer(self, member_id: int) -> None:
-        """Start a transfer of leadership to this voter; nothing can be proposed meanwhile."""
+        """Start transferring Raft leadership to the voter `member_id`. The leader accepts no new
+        entries while the transfer is in progress.
+        """
         ...
 
     async def wait_for_raft_progress(self) -> None:
-        """Wait until the role, term, leader or applied index changes."""
+        """Wait until this node's Raft role, term, known leader or applied index changes."""
         ...
 
     async def wait_for_next_iteration(self) -> None:
@@ -64,18 +68,20 @@ class RaftLeaderInterface(Protocol):
 
 
 class LeaderRetry:
-    """Retries an operation of the leader while it fails for a temporary reason."""
+    """Retries a membership change or a leadership transfer on the Raft leader while it fails for a
+    temporary reason, such as another change in progress.
+    """
 
     def __init__(self, *, driver: RaftLeaderInterface, peers: PeerTracker) -> None:
         self._driver = driver
         self._peers = peers
 
     async def retry_until_possible(self, attempt: Callable[[], _T]) -> _T:
-        """Call `attempt` and return its result, retrying while it fails for a temporary reason.
+        """Call `attempt`, a membership change or leadership transfer on the Raft leader, and return
+        its result. Retry temporary failures for up to two election timeouts.
 
-        Such reasons are another change or transfer in progress, a voter that is catching up, and a
-        new leader that has not listened long enough to know who is up. Gives up after two election
-        timeouts, like requests that wait for a leader.
+        A failure is temporary if another change or transfer is in progress, if a voter is catching
+        up, or if a new leader does not yet know which members are up.
         """
         driver = self._driver
         with trio.move_on_after(2 * driver.settings.election_seconds):

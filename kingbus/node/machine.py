@@ -1,6 +1,7 @@
-"""What the node needs from other layers: the state machine, the log, the transport, the threads.
+"""Declares the interfaces that `RaftDriver` needs from other packages: the state machine, the Raft
+log on disk, the network transport and worker threads.
 
-relay/, storage/, transport/ and daemon/ implement these protocols.
+The packages relay, storage, transport and daemon implement these protocols.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -21,11 +22,11 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AppliedBatch:
-    """Committed entries of all types, in the order of the log and without a gap.
+    """A sequence of consecutive committed Raft entries to apply to the state machine.
 
-    `members` maps the index of each configuration change among them to the resulting membership
-    (unchanged if the change was refused). The machine stores it in the same database write as the
-    entry, or a later one that replaces it.
+    `members` maps the index of each membership change in the sequence to the resulting member list,
+    which is unchanged if the change was invalid. The state machine must store that list, or a later
+    list, in the same database write as the entry.
     """
 
     entries: Sequence[Entry]
@@ -33,29 +34,35 @@ class AppliedBatch:
 
 
 class StateMachine(Protocol):
-    """The state machine to which committed entries are applied."""
+    """The Raft state machine: the object to which each node applies the committed log entries in
+    order.
+    """
 
     @property
     def applied_index(self) -> int:
-        """The last index that was applied, whether durable or not."""
+        """The index of the last Raft entry that was applied to this state machine, even if the
+        result is not on disk yet.
+        """
         ...
 
     def apply(self, batch: AppliedBatch) -> None:
-        """Apply committed Raft entries to the state. This runs on the event loop, and must not
-        block.
+        """Apply committed Raft entries to the state machine. This method runs on the event loop,
+        and must not block.
 
-        The first entry's index is `applied_index + 1`. An exception ends the node.
+        The first entry's index is `applied_index + 1`. Any exception shuts down the node.
         """
         ...
 
     @property
     def has_postponed(self) -> bool:
-        """Whether `apply` has postponed work, to keep the event loop responsive."""
+        """Whether applying Raft entries has left deferred work, which the caller must finish with
+        `run_one_postponed_task`. Slow work is deferred to keep the event loop responsive.
+        """
         ...
 
     def run_one_postponed_task(self) -> None:
-        """Do one part of the work that `apply` has postponed to keep the event loop responsive, if
-        any is left.
+        """Run one step of the slow work that was deferred while Raft entries were applied, if any
+        is left. Small steps keep the event loop responsive.
         """
         ...
 
@@ -66,8 +73,9 @@ class FastPathStateMachine(Protocol):
     """
 
     def try_apply_on_fast_path(self, entry: Entry) -> bool:
-        """Apply the next Raft entry in memory, on the fast path. Return False, with nothing
-        changed, if the entry needs the general `apply`.
+        """Apply one committed Raft entry in memory only, for the low-latency path that handles
+        small entries without task switches. Return False, with nothing changed, if the entry must
+        go through the normal `apply`.
         """
         ...
 
@@ -84,12 +92,16 @@ class FastPathStateMachine(Protocol):
         ...
 
     def has_readers(self) -> bool:
-        """Return whether any reader is waiting for entries to be applied on this node."""
+        """Return whether any binlog reader on this node, such as a replica's stream, is waiting for
+        new Raft entries to be applied.
+        """
         ...
 
 
 class NodeTransport(Protocol):
-    """The methods of the transport that the Raft driver uses."""
+    """The interface through which `RaftDriver` sends Raft messages to the other cluster members and
+    inspects its connections to them.
+    """
 
     def send(self, messages: Sequence[Message]) -> None: ...
     def send_one(self, message: Message) -> None: ...
@@ -98,13 +110,13 @@ class NodeTransport(Protocol):
 
 
 class DiskSpace(Protocol):
-    """Lets Raft's writers wait for free disk space. If no such object is given, a full disk ends
-    the node.
+    """The interface through which the tasks that write the Raft log and the applied state wait for
+    free disk space. Without such an object, a full disk shuts down the node.
     """
 
     async def wait_for_log_space(self, error: DiskFullError) -> None:
-        """Wait until a log write that failed for lack of space, changing nothing, may be
-        retried.
+        """After a Raft log write has failed with `error` because the disk is full, wait until there
+        is enough space to retry the write.
         """
         ...
 
@@ -114,34 +126,44 @@ class DiskSpace(Protocol):
         ...
 
     async def for_state(self) -> None:
-        """Wait until the disk has space to write the applied state."""
+        """Wait until the disk has enough free space for the database writes that applying Raft
+        entries causes.
+        """
         ...
 
 
 class Log(Storage, Protocol):
-    """The Raft log on disk. It offers the reads of `raft.Storage`. A change is first made durable
-    (`write`), and then visible (`publish`).
+    """The interface of the Raft log on disk, which adds writing to the read methods of
+    `raft.Storage`.
+
+    A change takes two steps: `write` syncs it to disk, and `publish` then makes it visible to
+    readers.
     """
 
     def write(self, write: LogWrite) -> None:
-        """Make a write durable. Blocks; called in a thread, one write at a time.
+        """Write Raft entries, state or a snapshot to the log, and sync them to disk. This method
+        blocks, so call it in a worker thread, one call at a time.
 
-        Raises DiskFullError on a full disk, and then nothing has changed.
+        Raises DiskFullError if the disk is full, in which case the log is unchanged.
         """
         ...
 
     def publish(self, write: LogWrite) -> None:
-        """Make a write visible to readers; called on the event loop after `write`."""
+        """Make the Raft entries of a completed `write` visible to readers of the log. Call this on
+        the event loop.
+        """
         ...
 
     def write_single_entry(self, entry: Entry, hard_state: HardState) -> None:
-        """Append one entry to the Raft log and sync it to disk. This is the fast-path form of
-        `write`.
+        """Append one entry to the Raft log and sync it to disk. This is a cheaper variant of
+        `write` for the common case of a single small entry.
         """
         ...
 
     def publish_single_entry(self, entry: Entry, hard_state: HardState) -> None:
-        """Make the entry of `write_single_entry` visible to readers, like `publish`."""
+        """Make the Raft entry that `write_single_entry` has synced to disk visible to readers of
+        the log.
+        """
         ...
 
     def note_idle(self) -> bool:
@@ -153,34 +175,44 @@ class Log(Storage, Protocol):
         ...
 
     def note_applied(self, index: int) -> None:
-        """Record that entries up to `index` are applied, so that fewer need to stay in memory."""
+        """Tell the Raft log that the entries up to `index` are applied, so that it can drop them
+        from its memory cache.
+        """
         ...
 
     def set_conf_state(self, index: int, conf_state: ConfState) -> None:
-        """Record the applied membership, and the index of the change that produced it."""
+        """Tell the Raft log the current voters and learners (`conf_state`), and the `index` of the
+        membership change that produced them.
+        """
         ...
 
     def set_snapshot_source(self, source: Callable[[], Snapshot]) -> None:
-        """Set the source of snapshots for followers that need entries before the log's start."""
+        """Register the function that creates a Raft snapshot when a follower needs entries that
+        were already deleted from the log.
+        """
         ...
 
     def truncate_before(self, index: int) -> None:
-        """Remove every entry before `index`. Blocks; never called during a `write`."""
+        """Delete all Raft log entries before `index`. This method blocks, and must not be called
+        during a `write`.
+        """
         ...
 
 
 class SnapshotStateMachine(Protocol):
-    """The methods that the state machine needs for Raft snapshots, which are required once old log
-    entries are removed.
+    """The interface of a state machine that supports Raft snapshots, which replace the entries
+    deleted from the start of the log.
 
-    A snapshot replaces the entries before the first stored one; `snapshot_files.pack_snapshot`
-    makes its data. To install a snapshot, the node calls `begin`, writes the log and calls
-    `finish`, with nothing else written or applied in between.
+    `snapshot_files.pack_snapshot` builds a snapshot's data. To install a snapshot, the node calls
+    `begin`, replaces its Raft log, and calls `finish`. Nothing else may be written or applied in
+    between.
     """
 
     @property
     def first_index(self) -> int:
-        """The index of the first entry that the state machine still needs; 1 if it needs all."""
+        """The index of the oldest Raft entry that the state machine still needs, or 1 if it needs
+        all entries. Earlier entries may be deleted from the log.
+        """
         ...
 
     def make_snapshot(self) -> tuple[int, bytes]:
@@ -196,23 +228,31 @@ class SnapshotStateMachine(Protocol):
         ...
 
     async def begin(self, snapshot: Snapshot) -> None:
-        """Stop the machine's readers and record durably that this snapshot is being installed."""
+        """Start installing a Raft snapshot: stop all readers of the state, and record on disk that
+        the installation is in progress, so that it can be finished after a crash.
+        """
         ...
 
     async def finish(self, snapshot: Snapshot) -> None:
-        """Replace the machine's state by the snapshot's, durably, and end the installation."""
+        """Finish installing a Raft snapshot: replace the state machine's state with the snapshot's,
+        and sync it to disk.
+        """
         ...
 
     async def sync(self) -> None:
-        """Make the applied state durable before its entries are cut from the log."""
+        """Sync the applied state to disk. This must happen before old Raft entries are deleted,
+        because they could no longer be replayed after a crash.
+        """
         ...
 
 
 class LogWriterThread(Protocol):
-    """Runs one log write at a time in a thread, while the event loop waits briefly for it."""
+    """A dedicated thread that writes one Raft entry at a time to disk. The event loop blocks
+    briefly for each write, which avoids a task switch if the disk is fast.
+    """
 
     seconds: float
-    """How long the last write took."""
+    """The duration in seconds of this thread's last write to the Raft log."""
 
     def run(
         self, write: Callable[[Entry, HardState], None], entry: Entry, hard_state: HardState
@@ -224,8 +264,8 @@ class LogWriterThread(Protocol):
         ...
 
     def call_when_write_ends(self, callback: Callable[[], None]) -> None:
-        """Call `callback` on the event loop when a log write has ended that `run` stopped waiting
-        for.
+        """Arrange for `callback` to be called on the event loop when the running Raft log write
+        ends. Use this after `run` has returned False.
         """
         ...
 

@@ -1,8 +1,9 @@
-"""Checks and makes membership changes on the leader.
+"""Validates and proposes changes to the Raft cluster's member list. This code runs on the leader.
 
-A change is checked against the applied membership and against which members are up. Only one change
-is made at a time, and it is complete when this node has applied it. This module must not depend on
-what a change does to a membership (kingbus.membership), or on how the log stores it (`changes`).
+Each change is checked against the current member list and against which members are up. Only one
+change runs at a time, and it is complete once the leader has applied it. This module must not
+depend on how a change alters the list (kingbus.membership), or on how it is encoded in the log
+(`changes`).
 """
 
 from collections.abc import Callable, Sequence
@@ -65,12 +66,12 @@ class MembershipChanger:
         learner: bool = False,
         promote: bool = False,
     ) -> Member:
-        """Add a voter or a learner. With `promote`, a learner becomes a voter once it has caught
-        up.
+        """Add a member to the Raft cluster as a voter, or with `learner` as a non-voting learner.
+        With `promote`, a learner automatically becomes a voter once it has caught up.
 
-        A voter also starts as such a learner if the log is long, or if the cluster has one voter,
-        where its vote would be needed before it has started. Raises MembershipError and its
-        subclasses, MembershipBusyError, NotLeaderError and ProposalLostError.
+        A new voter is also added as such a learner if the Raft log is long or the cluster has only
+        one voter, because commits would otherwise wait for the new member. Raises MembershipError,
+        MembershipBusyError, NotLeaderError or ProposalLostError.
         """
         urls = normalize_urls(peer_urls)
 
@@ -95,7 +96,8 @@ class MembershipChanger:
     def _build_new_member(
         self, name: str, urls: Sequence[str], admin_urls: Sequence[str]
     ) -> Member:
-        # The id is also derived from the change's index, so no id is ever reused.
+        # Include the Raft index of the change in the new member's id, so that a member that is
+        # re-added with the same name and URL gets a different id.
         index = self._raw.last_index + 1
         return Member(
             id=derive_member_id(name, urls, index=index),
@@ -136,7 +138,9 @@ class MembershipChanger:
         await self._commit_member_change(change)
 
     async def check_removal(self, member_id: int) -> None:
-        """Raise the same errors as `add` if this member may not be removed now."""
+        """Check that the member could be removed from the cluster now, without removing it. Raises
+        MembershipError, MembershipBusyError, LaggingVoterError or NotLeaderError if it could not.
+        """
         await self._retry.retry_until_possible(
             lambda: self._check_change_allowed(self._build_removal_change(member_id))
         )
@@ -151,14 +155,13 @@ class MembershipChanger:
         peer_urls: Sequence[str] = (),
         admin_urls: Sequence[str] = (),
     ) -> Member:
-        """Replace a voter by another member in one step.
+        """Replace the Raft voter `member_id` with the member `name` in one step, and return the new
+        voter.
 
-        With peer URLs a new member is added; otherwise the learner of that name is promoted, which
-        must have caught up. Returns when the joint configuration is left, but at most an election
-        timeout after the change was applied: every later leader leaves it as well. Raises as `add`,
-        `promote` and `remove`.
-
-        If the log is long, a new member is added as in `add`, and the voter is then removed.
+        With `peer_urls`, a new member is created. Otherwise `name` must be a learner that has
+        caught up. The call waits up to one election timeout for joint consensus to end; any later
+        leader ends it too. If the Raft log is long, a new member is instead added as a learner, and
+        the old voter is then removed. Raises the errors of `add`, `promote` and `remove`.
         """
         driver = self._driver
         driver.check_leader()
@@ -195,10 +198,11 @@ class MembershipChanger:
         return driver.cluster.require(done.member.id)
 
     async def update(self, member_id: int, peer_urls: Sequence[str]) -> None:
-        """Change a member's peer URLs; they are used once its present connections end.
+        """Change the peer URLs at which the other members reach a member. Open connections stay in
+        use until they end, and the operator must restart the member at its new address.
 
-        Restart the member at its new address. It counts as down for this change, so a leader
-        transfers leadership first. Raises as `remove`.
+        The member counts as down for the majority check. If it is the leader, it transfers
+        leadership first. Raises the same errors as `remove`.
         """
         self._driver.check_leader()
         known = self._driver.cluster.require(member_id)
@@ -212,7 +216,9 @@ class MembershipChanger:
         await self._commit_member_change(change)
 
     def promote_caught_up_learner(self) -> None:
-        """Promote one learner that was added with `promote`, if one has caught up."""
+        """Propose the promotion to voter of one Raft learner that is marked for automatic promotion
+        and has caught up with the leader, if there is such a learner.
+        """
         for member in self._driver.cluster:
             if not (member.learner and member.promote and self._peers.has_caught_up(member.id)):
                 continue
@@ -232,10 +238,11 @@ class MembershipChanger:
     async def _step_down_for_own_change(
         self, member: Member, change: Callable[[], MemberChange]
     ) -> NoReturn:
-        """Transfer leadership so that the new leader can change this member, then raise.
+        """Hand over Raft leadership because the requested change removes or moves the leader
+        itself. Then raise NotLeaderError with the new leader's id, so that the request is repeated
+        there.
 
-        Leadership is transferred only if the change would be allowed afterwards. NotLeaderError
-        names the new leader to ask.
+        The change is validated first. Raises LeaderRemovalError if no other voter can take over.
         """
         await self._retry.retry_until_possible(lambda: self._check_change_allowed(change()))
         try:
@@ -245,9 +252,11 @@ class MembershipChanger:
         raise NotLeaderError(leader_id)
 
     async def _commit_member_change(self, make: Callable[[], MemberChange]) -> MemberChange:
-        """Propose the change that `make` returns as soon as it is allowed, and wait until applied.
+        """Propose the membership change that `make` builds, retrying while it is temporarily
+        impossible, and wait until the change is applied.
 
-        `make` is called again after each wait, because membership and log may have changed.
+        `make` is called again for each attempt, because the member list and the Raft log may have
+        changed.
         """
 
         def attempt() -> tuple[MemberChange, Proposal]:
@@ -269,8 +278,8 @@ class MembershipChanger:
         driver.check_leader()
         driver.cluster.check(change)
         if not driver.leadership.is_ready or self._raw.may_have_pending_change:
-            # Refuse the change here, because the Raft core would silently replace it with an empty
-            # entry.
+            # Refuse a membership change while an earlier change may still be unapplied. The Raft
+            # library would otherwise silently replace the new change with an empty entry.
             raise MembershipBusyError("another membership change may be in progress")
         if self._raw.lead_transferee:
             raise MembershipBusyError("leadership is being transferred")
@@ -281,7 +290,9 @@ class MembershipChanger:
         self._check_majority_caught_up(change)
 
     def _check_majority_caught_up(self, change: MemberChange) -> None:
-        """Raise LaggingVoterError if a majority after the change needs a member that lags."""
+        """Raise LaggingVoterError if the voters would have no majority, before or after the
+        membership change, without counting members whose Raft log is far behind.
+        """
         cluster, active = self._driver.cluster, self._peers.active()
         lagging = {each for each in active if each in cluster and self._peers.lags(each)}
         try:

@@ -1,10 +1,12 @@
-"""Repeats the requests that the Raft core sends only once: for a vote, and to take over leadership.
+"""Resends the two Raft messages that the Raft library sends only once: vote requests, and
+TimeoutNow for a leadership transfer.
 
-A connection that is reopened loses the messages in flight. If such a request or its answer were
-lost, the cluster would be without a leader, or without writes, for an election timeout. Repeating
-is safe, because Raft tolerates duplicated messages.
+Messages in flight are lost when a connection is reopened. Losing such a message would leave the
+cluster without a leader, or without writes, for an election timeout. Resending is safe, because
+Raft tolerates duplicates.
 
-Pre-votes are not repeated: members whose leases end together would then split the vote.
+Pre-vote requests are not resent, because several members could then start elections at once and
+split the vote.
 """
 
 from kingbus.raft.raw_node import RawNode
@@ -15,9 +17,8 @@ REPEATED_MESSAGE_TYPES = frozenset((MessageType.VOTE, MessageType.TIMEOUT_NOW))
 
 
 class PendingElectionRequests:
-    """Remembers the last vote or transfer request to each member, so that it can be repeated.
-
-    This class only reads from the Raft core.
+    """Remembers the last Raft vote request or leadership transfer request sent to each member, so
+    that it can be resent if it is lost. This class does not change any Raft state.
     """
 
     def __init__(self, raw: RawNode) -> None:
@@ -31,7 +32,9 @@ class PendingElectionRequests:
         self._sent[request.to] = request
 
     def record_vote_response(self, response: Message) -> None:
-        """Forget the vote request to a member that has granted or refused its vote."""
+        """Stop resending the Raft vote request to a member, because that member has now granted or
+        refused its vote.
+        """
         request = self._sent.get(response.from_)
         if request is None or request.type is not MessageType.VOTE:
             return
@@ -39,7 +42,9 @@ class PendingElectionRequests:
             del self._sent[response.from_]
 
     def requests_to_resend(self) -> list[Message]:
-        """Return the requests whose election or transfer is still in progress."""
+        """Return the Raft vote requests and leadership transfer requests that should be sent again,
+        because their election or transfer is still in progress.
+        """
         self._sent = {to: each for to, each in self._sent.items() if self._is_still_pending(each)}
         return list(self._sent.values())
 

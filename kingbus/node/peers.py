@@ -1,7 +1,8 @@
-"""Tracks which peers are up, and which have caught up.
+"""Tracks, from Raft messages, which other cluster members are up and which have caught up with the
+leader's log.
 
-A new leader must listen for an election timeout before it can tell. This module must not depend on
-the decisions that are made from this information.
+A new leader can tell only after one election timeout. This module must not depend on the decisions
+that are made from this information.
 """
 
 from collections import deque
@@ -28,8 +29,9 @@ because they imply no stored vote or entry.
 """
 
 PEER_LAG_BYTES_MAX = 32 << 20
-"""A peer that lacks more bytes than this has not caught up, however recent they are. The limit is
-twice what is in flight to a healthy peer at full load.
+"""A follower that is more than this many bytes behind the leader's Raft log counts as lagging, even
+if the missing entries are very recent. The limit is twice what a healthy follower has in flight at
+full load.
 """
 BACKLOG_ENTRIES_MAX = 128
 """If a follower has more unapplied Raft entries than this, it reports its backlog to the leader in
@@ -42,9 +44,10 @@ _LAG_SAMPLE_INTERVAL_BYTES = 1 << 20
 
 
 class PeerTracker:
-    """Tracks when each peer was heard from, and how far it lags.
+    """Tracks when each other cluster member last sent a Raft message, and how far it lags behind
+    the leader.
 
-    Times are by the event loop's clock. This class only reads from the Raft core.
+    Times come from trio's clock. This class does not change any Raft state.
     """
 
     def __init__(
@@ -70,30 +73,37 @@ class PeerTracker:
         peer that is behind the oldest of these indexes lags by too many bytes.
         """
         self._unmarked_bytes = 0
-        # These are the term and index that this node last acknowledged, and its commit index then.
+        # This holds the Raft term and index of this node's last acknowledgement to the leader, and
+        # the commit index at that time. It is used to skip redundant acknowledgements.
         self._last_answer = (0, 0, 0)
 
     # --- called by the driver ---
 
     def record_queued_message(self, message: Message) -> None:
-        """Record that a peer's message was queued for the driver's loop."""
+        """Record that the sender of an incoming Raft message has contacted this node, and whether
+        the message's type shows that the sender has a Raft log on disk.
+        """
         self._ever_heard.add(message.from_)
         if message.type not in _MESSAGE_TYPES_WITHOUT_LOG:
             self._took_part.add(message.from_)
 
     def heard(self, member_id: int, now: float) -> None:
-        """Record the time at which the driver processes a message from this member."""
+        """Record `now` as the time of the latest Raft message from this member, which shows that
+        the member is up.
+        """
         self._heard[member_id] = now
 
     def record_acknowledged_index(self, member_id: int, term: int, index: int) -> None:
-        """Record that the member acknowledged its log up to `index` while this node led in
-        `term`.
+        """Record that a follower has acknowledged the Raft log up to `index`, while this node was
+        the leader of `term`. This later reveals a follower that restarts with an outdated log.
         """
         if member_id not in self._acknowledged or self._acknowledged[member_id] < (term, index):
             self._acknowledged[member_id] = term, index
 
     def record_heartbeat_answer(self, answer: Message) -> None:
-        """Record the backlog of unapplied entries that a heartbeat's answer reports, if any."""
+        """Record how far a follower has applied the Raft log, from its heartbeat response.
+        `answer.index` is the next entry to apply, or 0 if the follower has no significant backlog.
+        """
         self._next_to_apply[answer.from_] = answer.index
 
     def should_send_acknowledgement(self, acknowledgement: Message, committed: int) -> bool:
@@ -137,11 +147,15 @@ class PeerTracker:
         return member_id in self._ever_heard
 
     def is_known_to_have_log(self, member_id: int) -> bool:
-        """Return whether the member has sent a message that shows that it has a log on its disk."""
+        """Return whether the member has sent a Raft message, such as a vote or an acknowledgement,
+        that it could send only after writing to its own Raft log.
+        """
         return member_id in self._took_part
 
     def acknowledgement(self, member_id: int) -> tuple[int, int]:
-        """Return the newest term and index that the member acknowledged to this node as leader."""
+        """Return the newest Raft (term, index) that the member has acknowledged while this node was
+        the leader, or (0, 0) if there is none.
+        """
         return self._acknowledged.get(member_id, (0, 0))
 
     def silent_seconds(self, member_id: int) -> float | None:
@@ -155,8 +169,8 @@ class PeerTracker:
         return connection is not None and connection.is_down
 
     def active(self) -> set[int]:
-        """Return this member's id, and those of live peers heard from within an election
-        timeout.
+        """Return the ids of the members that count as up: this node, and each member that has sent
+        a Raft message within the last election timeout and is not known to have exited.
         """
         since = trio.current_time() - self._settings.election_seconds
         heard = (who for who, when in self._heard.items() if when >= since)
@@ -164,11 +178,15 @@ class PeerTracker:
 
     @property
     def can_judge_liveness(self) -> bool:
-        """Whether this leader has listened long enough to consider silent members down."""
+        """Whether this node has been the Raft leader for a full election timeout, so that a member
+        that has sent nothing can be considered down.
+        """
         return len(self._commits) == self._commits.maxlen
 
     def has_caught_up(self, member_id: int) -> bool:
-        """Return whether a peer is up, and is known not to lag."""
+        """Return whether a follower is up and is known to be current with this leader's Raft log.
+        Always False during a new leader's first election timeout.
+        """
         progress = self._raw.progress(member_id)
         if progress is None or member_id not in self.active():
             return False
@@ -187,8 +205,8 @@ class PeerTracker:
         return self._is_index_outdated(progress.match) or self.lags_in_applying(member_id)
 
     def lags_in_applying(self, member_id: int) -> bool:
-        """Return whether a peer lags in applying entries, so that it could not take over at
-        once.
+        """Return whether a follower has reported a large backlog of committed Raft entries that it
+        has not applied yet. Such a follower could not take over as leader quickly.
         """
         index = self._next_to_apply.get(member_id, 0)
         return index > 0 and self._is_index_outdated(index - 1)

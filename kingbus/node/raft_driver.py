@@ -1,20 +1,15 @@
-"""The driver: one loop around the Raft core, with a task that appends and one that applies.
+"""Runs the Raft algorithm for one node. A main loop feeds ticks and messages to `RawNode`, and
+routes its output to other members, to the log-writing task (`append_task`), or to the task that
+applies entries (`apply_task`).
 
-    inputs (ticks, messages, responses) -> loop -> RawNode -> Ready
-    Ready.messages -> peers at once | append queue | apply queue
+Log writes are asynchronous. Votes and acknowledgements are sent only once their write is durable.
+All other messages are sent at once, so heartbeats and new entries do not wait for the leader's own
+disk. Entries are applied in order on the event loop. While the loop and both tasks are idle, small
+entries bypass them on a fast path; see `steady`.
 
-The core runs with asynchronous storage writes, which decide the order. A message that depends on
-the disk is a response of a MsgStorageAppend, and is sent only after the append task (`append_task`)
-has made that write durable. All other messages are sent at once, so heartbeats and the leader's
-entries do not wait for its own disk. Entries are applied in order, on the event loop
-(`apply_task`); the state machine stores a membership change in the same database write as its
-entry.
-
-While the loop and these tasks are idle, a small entry passes them by: see `steady`.
-
-Ticks are due at absolute times, so a busy event loop loses none. After a long stall only some are
-made up for. Otherwise a node that was suspended would conclude that there is no leader. This module
-must not depend on what the entries mean, or on why membership or leadership changes.
+Ticks are scheduled at absolute times, so a busy event loop loses none. After a long stall only some
+are replayed, or a suspended node would conclude that the leader is gone. This module must not
+depend on what the entries mean, or on why membership or leadership changes.
 """
 
 import random as random_module
@@ -101,24 +96,27 @@ _log = get_logger("node")
 _HEARTBEAT_RESP = MessageType.HEARTBEAT_RESP
 
 LATE_HEARTBEAT_LOG_SECONDS = 10.0
-"""Late heartbeats are logged at most this often."""
+"""The minimum number of seconds between two log warnings that the leader's Raft heartbeats are
+late.
+"""
 MISSED_TICK_REPLAY_DIVISOR = 2
-"""After a stall of the process, the missed Raft ticks that are replayed at once are limited to the
-election timeout divided by this number.
+"""After the process has stalled, at most (election timeout / this number) of missed Raft ticks are
+replayed. Replaying all of them would start a needless election.
 """
 
 
 class RaftDriver:
-    """Drives the Raft core of one cluster member: ticks, messages, log writes and applying.
+    """Runs the Raft algorithm for one cluster member: sends and receives messages, writes the log,
+    and applies committed entries to `machine`.
 
-    `cluster` is the membership as applied by the state machine. `bootstrap` lists the initial
-    members of a new cluster, and is given only with an empty log. `foreseen` is the membership that
-    a joining node received, and is used until the log has caught up with it. `runner` runs a
-    blocking call in a thread. `weigh` returns the size that an entry counts as when it is applied.
+    `cluster` is the member list as last applied. `bootstrap` lists the founding members of a new
+    cluster, and requires an empty log. `foreseen` is the member list that a joining node was given,
+    which is used until its log catches up. `runner` runs blocking calls in threads, and `weigh`
+    estimates the cost of applying an entry, in bytes.
 
-    Without `snapshots` the log is never cut, and no snapshot is sent or accepted. Without `room` a
-    full disk ends the node. Without `steady` every entry takes the general path. Raises
-    RestartError if the log and the state machine do not match.
+    Without `snapshots`, the log is never truncated. Without `room`, a full disk stops the node.
+    Without `steady`, the fast path for small entries is disabled. Raises RestartError if the log
+    and the state machine are inconsistent.
     """
 
     def __init__(
@@ -267,7 +265,9 @@ class RaftDriver:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> Removed:
-        """Run until removed from the cluster. Raises the first error of the log or the machine."""
+        """Run the Raft loop and its background tasks until this member is removed from the cluster.
+        The first error from the Raft log or the state machine stops all tasks, and is raised.
+        """
         try:
             async with trio.open_nursery() as nursery:
                 self._scope = nursery.cancel_scope
@@ -290,8 +290,8 @@ class RaftDriver:
         return self._removed
 
     async def _run_recording_failure(self, task: Callable[[], Awaitable[None]]) -> None:
-        """Run `task` and record its error, so that `run` raises that instead of an exception
-        group.
+        """Run one of the Raft driver's background tasks. If it fails, store the exception and stop
+        the driver, so that `run` can raise that exception instead of a trio ExceptionGroup.
         """
         try:
             await task()
@@ -326,8 +326,8 @@ class RaftDriver:
             await self._wait_for_work()
 
     def _run_iteration(self) -> None:
-        # Process messages before ticks: after a stall the inbox may contain the heartbeat of a
-        # leader that the tick would declare lost.
+        # Process incoming Raft messages before advancing the clock. After a stall, a heartbeat from
+        # the leader may already be queued, and ticking first could start a needless election.
         self._process_incoming_messages()
         self._run_due_ticks()
         self._campaign_if_due()
@@ -335,8 +335,8 @@ class RaftDriver:
         self._process_ready()
 
     async def _wait_for_work(self) -> None:
-        """Wait for new input or the next Raft tick. While the loop waits, small entries may be
-        committed on the fast (steady) path.
+        """Wait until the Raft loop has new input or the next tick is due. During this wait, other
+        tasks may commit small entries directly, on the fast path (`CommitFastPath`).
         """
         steady = self._steady
         try:
@@ -357,10 +357,10 @@ class RaftDriver:
                 steady.process_held_appends()
 
     def _reopen(self) -> bool:
-        """Run the Raft loop's pending iteration at once, and return whether the fast (steady) path
-        may be used afterwards.
+        """Run a pending iteration of the Raft loop in the caller's task, and return whether the
+        fast path for small entries (`CommitFastPath`) is available afterwards.
 
-        The fast path is closed from the moment when the loop is woken until the loop has run.
+        That path is disabled whenever the loop has been woken but has not run yet.
         """
         assert self._steady is not None
         if not self._is_resting or self._failure is not None or self._removed is not None:
@@ -376,10 +376,12 @@ class RaftDriver:
         return self._steady.is_open
 
     def _process_ready(self) -> None:
-        """Process all output of the Raft core: messages, log writes and committed entries."""
+        """Dispatch all pending output of the Raft algorithm: messages to send, entries to write to
+        the log, and committed entries to apply.
+        """
         while self._raw.has_ready():
-            # Handle a role change first, so that the leader's tasks stop before a message goes to a
-            # new leader.
+            # Handle a loss of Raft leadership before sending any message, so that leader-only tasks
+            # are stopped before this node answers the new leader.
             self._handle_role_change()
             self._dispatch_raft_output(self._raw.ready())
         if self._compaction.schedule_truncation(self._raw.applied):
@@ -437,15 +439,17 @@ class RaftDriver:
     def _step_delayed_appends(self) -> None:
         first = self.intake.waiting[0]
         if not self._is_leaders_append(first) or first.from_ not in self.peers.active():
-            # Drop the delayed appends of a former or silent leader. They would look like signs of a
-            # live leader, and delay the election.
+            # Drop the delayed Raft append messages if their sender is no longer the leader, or has
+            # gone silent. Processing them would reset the election timer, and delay the next
+            # election.
             self.intake.clear()
         for message in self.intake.pop_ready_appends(lambda: self._raw.last_index):
             self._pass_message_to_raft(message)
 
     def _take_inbox_messages(self) -> deque[Message]:
-        """Take all waiting Raft messages from the inbox. Older appends that the fast (steady) path
-        held back and cannot process come first.
+        """Remove and return all incoming Raft messages that wait for the main loop. Append messages
+        that the fast path (`CommitFastPath`) has queued but cannot process are put first, because
+        they are older.
         """
         messages, steady = self._inbox.pop_all_messages(), self._steady
         if steady is not None and steady.held and (messages or steady.is_refused):
@@ -457,12 +461,14 @@ class RaftDriver:
         try:
             self._raw.step(message)
         except RaftError as error:
-            # Ignore the message, which came from a peer with another membership, or arrived after
-            # this node's removal.
+            # Ignore a message that the Raft library rejects. That happens if the sender has a
+            # different member list, or if this node has been removed from the cluster.
             _log.debug("message ignored", type=str(message.type), reason=str(error))
 
     def _forget_leader_if_down(self, member_id: int, now: float) -> None:
-        """Stop following a leader whose process has ended."""
+        """If `member_id` is the Raft leader and its process is known to have exited, forget that
+        leader and schedule an election without waiting for the election timeout.
+        """
         raw = self._raw
         if member_id != raw.leader_id or not self.peers.is_process_down(member_id):
             return
@@ -519,10 +525,11 @@ class RaftDriver:
             self.membership.promote_caught_up_learner()
 
     def _detect_snapshot_reconnects(self) -> None:
-        """Detect receivers of a snapshot that have reconnected, so that the snapshot is sent again.
+        """Mark a sent Raft snapshot as lost if its recipient has reconnected since, so that the
+        snapshot is sent again.
 
-        A snapshot is acknowledged only once, and that message may have been lost with the
-        connection.
+        The recipient acknowledges a snapshot only once, and that message may have been lost with
+        the old connection.
         """
         for member_id in self._sent_snapshots.receivers:
             connection = self._transport.facts(member_id)
@@ -563,7 +570,9 @@ class RaftDriver:
         )
 
     def _handle_role_change(self) -> None:
-        """Act on changes of role, term and leader."""
+        """React if this node's Raft role, term or leader has changed: fail pending proposals if
+        leadership was lost, log the change, and wake the waiting tasks.
+        """
         raw = self._raw
         seen = (raw.role, raw.term, raw.leader_id)
         if seen == self._seen:
@@ -589,8 +598,8 @@ class RaftDriver:
         self._progressed.notify()
 
     def _give_up_leadership(self, error: ProposalLostError) -> None:
-        # Clear the leadership first: a task woken by its lost proposal must not see this node as
-        # the leader.
+        # Clear the leader flag before failing the pending Raft proposals. A task that is woken by
+        # such a failure must not still see this node as the leader.
         self.leadership.set(0)
         self._proposals.fail_all(error)
 
@@ -636,20 +645,20 @@ class RaftDriver:
                     errors[entry.index] = MembershipBusyError("the membership change had no effect")
                 continue
             if entry.index <= cluster.index:
-                # Skip this change, because the current membership came from a snapshot that already
-                # includes it.
+                # Skip this Raft membership change, because the current member list came from a
+                # snapshot that already includes the change.
                 members[entry.index] = cluster.to_record()
                 continue
             change, cluster, refusal = apply_conf_change_entry(entry, cluster)
             if refusal is not None:
-                # Every node refuses this change, because all have the same membership at this
-                # index.
+                # Ignoring an invalid membership change keeps the cluster consistent, because every
+                # node has the same member list at this Raft index and rejects the change too.
                 _log.warning("membership change refused", index=entry.index, reason=str(refusal))
                 errors[entry.index] = refusal
             changes.append((entry.index, change))
             members[entry.index] = cluster.to_record()
-        # Apply to the state machine first, because a membership change takes effect only once the
-        # database has it.
+        # Apply the entries to the state machine before updating the Raft configuration, because a
+        # membership change must be in the database before it takes effect.
         self._machine.apply(AppliedBatch(entries=entries, members=members))
         self._applied = entries[-1].index
         for index, change in changes:
@@ -686,11 +695,14 @@ class RaftDriver:
     # --- called by the transport (transport.TransportEvents) ---
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Receive messages from a peer. Messages beyond the inbox's limit are dropped."""
+        """Accept Raft messages from another member, and process them on the fast path or queue them
+        for the main loop. Messages are dropped if that queue is full.
+        """
         steady = None if self.gate.is_engaged else self._steady
         if messages[1:] and sum(1 for message in messages if message.entries) > 1:
-            # Use the general path for several appends, so that a lagging follower stores them all
-            # with one disk sync.
+            # Bypass the fast path, which syncs each Raft entry separately, if several append
+            # messages arrive together. A lagging follower can then store them all with one disk
+            # sync.
             steady = None
         for message in messages:
             if message.type is _HEARTBEAT_RESP:
@@ -704,8 +716,8 @@ class RaftDriver:
             if not self.gate.admits_message(message):
                 continue
             if message.type is MessageType.SNAP and not self._compaction.can_install(message):
-                # Drop a snapshot that cannot be installed. The sender gets no answer, and sends
-                # another snapshot later.
+                # Drop a Raft snapshot that this node cannot install. The leader gets no
+                # acknowledgement, and sends another snapshot later.
                 continue
             if self._inbox.put(message):
                 self.peers.record_queued_message(message)
@@ -718,8 +730,8 @@ class RaftDriver:
         await self._inbox.wait_for_free_space()
 
     def report_unreachable(self, member_id: int) -> None:
-        """Record that an append to this member was lost, so that the core probes the member
-        again.
+        """Record that the transport could not deliver a Raft append message to this member, so that
+        the leader checks the member's log position before it sends more entries.
         """
         self._unreachable.add(member_id)
         self._wake()
@@ -733,24 +745,28 @@ class RaftDriver:
             self._wake()
 
     def removed_by_peer(self, member_id: int) -> None:
-        """Stop this node, because the peer `member_id` reports that it was removed."""
+        """Stop the Raft driver, because the member `member_id` has reported that this node was
+        removed from the cluster.
+        """
         self._stop_after_removal(member_id)
 
     # --- proposing ---
 
     def propose_on_fast_path(self, data: bytes, settled: ProposalCallback) -> Proposal | None:
-        """Propose a small Raft entry on the fast (steady) path. Return None, with nothing changed,
-        if the caller must use `propose` instead.
+        """Propose a small Raft entry by sending and writing it directly in the calling task, which
+        avoids task switches. Return None, with nothing changed, if that is not possible now; the
+        caller must then use `propose`.
         """
         return None if self._steady is None else self._steady.propose(data, settled)
 
     def propose_without_waiting(
         self, data: bytes, checksum: int | None = None, *, settled: ProposalCallback | None = None
     ) -> Proposal:
-        """Append an entry as leader.
+        """Append `data` to the Raft log as a new entry, and return a `Proposal` on which to await
+        its commit.
 
-        Raises NotLeaderError, EntryTooLargeError, and ProposalDroppedError while too much is
-        uncommitted or leadership is being transferred.
+        Raises NotLeaderError or EntryTooLargeError. Raises ProposalDroppedError if too much data is
+        uncommitted, or if leadership is being transferred.
         """
         if len(data) > ENTRY_BYTES_MAX:
             raise EntryTooLargeError(
@@ -759,8 +775,8 @@ class RaftDriver:
             )
         self.check_leader()
         if checksum is None:
-            # Compute the checksum once here, so that the log and the messages to all peers can
-            # share it.
+            # Compute the Raft entry's CRC32 once here, so that the log write and the messages to
+            # all followers can reuse it.
             checksum = crc32(data)
         try:
             index = self._raw.propose(data, checksum)
@@ -776,8 +792,9 @@ class RaftDriver:
     async def propose(
         self, data: bytes, *, checksum: int | None = None, settled: ProposalCallback | None = None
     ) -> Proposal:
-        """Append an entry like `propose_without_waiting`, but wait instead of raising
-        ProposalDroppedError.
+        """Append `data` to the Raft log as a new entry, and return a `Proposal` on which to await
+        its commit. Unlike `propose_without_waiting`, wait while too much data is uncommitted or
+        leadership is being transferred.
         """
         if self._proposals:
             await trio.lowlevel.checkpoint()
@@ -796,7 +813,7 @@ class RaftDriver:
     # --- for membership changes and handovers (leader_retry.Driver) ---
 
     def check_leader(self) -> None:
-        """Raise NotLeaderError unless this node leads."""
+        """Raise NotLeaderError unless this node is the Raft leader."""
         raw = self._raw
         if raw.role is not Role.LEADER or self._failure is not None or self._removed is not None:
             leader_id = raw.leader_id
@@ -817,11 +834,13 @@ class RaftDriver:
         self._wake()
 
     async def wait_for_raft_progress(self) -> None:
-        """Wait until the role, term, leader or applied index changes."""
+        """Wait until this node's Raft role, term, known leader or applied index changes."""
         await self._progressed.wait()
 
     def recheck_disk_space(self) -> None:
-        """Make the log check for free disk space."""
+        """Ask the task that writes the Raft log to check again whether the disk has enough free
+        space.
+        """
         self._append.recheck_disk_space()
 
     async def wait_for_next_iteration(self) -> None:
@@ -847,7 +866,9 @@ class RaftDriver:
 
     @property
     def known_commit(self) -> int:
-        """The highest index that is known to be committed. This node's log may end before it."""
+        """The highest Raft index that this node knows to be committed in the cluster. On a lagging
+        member, it may be beyond the end of the local log.
+        """
         return max(self._raw.committed, self.gate.committed, self.lag.told)
 
     @property
@@ -871,8 +892,8 @@ class RaftDriver:
 
     @property
     def write_seconds(self) -> float:
-        """The duration so far of the latest Raft log write, or 0 if that write was quick enough for
-        the event loop to block on it.
+        """The duration in seconds of the latest Raft log write, or its elapsed time if it is still
+        running. 0 for a fast-path write that finished while the event loop waited for it.
         """
         return self._append.write_seconds
 
@@ -882,11 +903,10 @@ class RaftDriver:
             await self._progressed.wait()
 
     async def read_index(self) -> int:
-        """Return an index for linearizable reads: a node that has applied it sees all earlier
-        commits.
+        """Return the leader's commit index, confirmed by a majority (Raft's ReadIndex). Once this
+        node has applied that index, its reads are linearizable.
 
-        A majority confirms the index. Raises NoLeaderError if no leader answers within two election
-        timeouts.
+        Raises NoLeaderError if no leader answers within two election timeouts.
         """
         return await self._reads.index()
 
@@ -929,8 +949,8 @@ class RaftDriver:
     @property
     def role(self) -> str:
         """This member's role: "leader", "follower", "candidate" or "learner"."""
-        # A node that joined learns its Raft configuration only from the log, so use the membership
-        # that it received at the join until then.
+        # A node that has just joined does not know from its Raft log yet whether it is a learner.
+        # Until the log catches up, use the member list that the node received when it joined.
         own = self._foreseen.get(self.member_id) if self._foreseen is not None else None
         if self._raw.is_learner or (own is not None and own.learner):
             return "learner"

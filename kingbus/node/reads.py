@@ -1,7 +1,8 @@
-"""Linearizable reads: the read index requests in progress.
+"""Tracks this node's pending Raft ReadIndex requests, which make reads linearizable.
 
-The core asks the leader, and the leader has a majority confirm that it still leads. Lost requests
-are repeated. This module must not depend on what is read.
+Each request asks the leader for its commit index, and the leader first confirms with a majority
+that it is still the leader. Unanswered requests are repeated. This module must not depend on what
+is read.
 """
 
 import random as random_module
@@ -27,10 +28,11 @@ class _PendingRead:
 
 
 class ReadIndexRequests:
-    """Tracks the read index requests in progress.
+    """Sends Raft ReadIndex requests, which ask the leader for its commit index, and matches the
+    answers to the waiting callers.
 
-    `progressed` signals that there may be a new leader. `wake` makes the driver process the core's
-    output.
+    `progressed` is signalled when a new leader may have been elected. `wake` makes the Raft loop
+    send a queued request.
     """
 
     def __init__(
@@ -49,13 +51,13 @@ class ReadIndexRequests:
         self._progressed = progressed
         self._wake = wake
         self._waiting: dict[bytes, _PendingRead] = {}
-        # Start at a random number, so that an answer to a request from before a restart matches no
-        # new request.
+        # Start the ids of Raft ReadIndex requests at a random number, so that a late answer to a
+        # request from before a restart cannot match a new request.
         self._number = random.getrandbits(63)
 
     def complete_read_request(self, state: ReadState) -> None:
-        """Pass the leader's confirmed commit index to the linearizable read that asked for it, if
-        that read still waits.
+        """Wake the caller that is waiting for this Raft ReadIndex answer, and give it the leader's
+        commit index. Do nothing if the caller has given up.
         """
         read = self._waiting.pop(state.context, None)
         if read is not None:
@@ -63,7 +65,9 @@ class ReadIndexRequests:
             read.answered.set()
 
     async def index(self) -> int:
-        """Return an index for linearizable reads; see `RaftDriver.read_index`."""
+        """Ask the Raft leader for its commit index, which this node must apply before a
+        linearizable read. Raises NoLeaderError if no leader answers within two election timeouts.
+        """
         retry = self._settings.election_seconds / 2
         with trio.move_on_after(2 * self._settings.election_seconds):
             while True:
@@ -76,7 +80,8 @@ class ReadIndexRequests:
                 try:
                     self._raw.read_index(context)
                     self._wake()
-                    # The request or the answer may be lost, or the leader may be gone: ask again.
+                    # Resend the ReadIndex request after a timeout, because the request or its
+                    # answer may have been lost, or the leader may have changed.
                     with trio.move_on_after(retry):
                         await read.answered.wait()
                         return read.index

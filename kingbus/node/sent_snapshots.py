@@ -1,16 +1,16 @@
-"""Tracks whether the snapshots that a leader sent have arrived. Times are passed as arguments.
+"""Tracks whether the Raft snapshots that the leader has sent to lagging followers have arrived.
 
-The core sends a peer nothing more until the outcome of its snapshot is reported. A snapshot has
-arrived when the peer acknowledges its index, which the peer does once the snapshot is durable. A
-snapshot counts as lost when the connection in either direction is lost, or after a long time
-without an answer.
+Raft sends such a follower no more entries until the outcome is reported. A snapshot has arrived
+once the follower acknowledges its index. It counts as lost if a connection to or from the follower
+breaks, or after a timeout. Callers pass in the current time.
 """
 
 from dataclasses import dataclass
 
 SNAPSHOT_SECONDS_MAX = 30.0
-"""After this long without an answer a snapshot is sent again. That does no harm to a peer that is
-still installing the first one: a snapshot is small."""
+"""The leader sends a Raft snapshot again if the follower has not acknowledged it within this many
+seconds. Snapshots are small, so a duplicate does no harm.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,41 +29,51 @@ class SentSnapshots:
         self._known: list[tuple[int, bool]] = []
 
     def add(self, peer: int, index: int, now: float) -> None:
-        """Record that a snapshot at `index` was handed to the transport."""
+        """Start tracking a Raft snapshot with the log index `index`, which was sent to the follower
+        `peer` at the time `now`.
+        """
         self._sent[peer] = _SentSnapshot(index, now)
 
     def record_acknowledgement(self, peer: int, index: int) -> None:
-        """Record that the peer acknowledged `index`, which may show that its snapshot arrived."""
+        """Record that a follower has acknowledged the Raft log up to `index`. If that covers the
+        snapshot sent to the follower, mark the snapshot as delivered.
+        """
         sent = self._sent.get(peer)
         if sent is not None and index >= sent.index:
             self._record_outcome(peer, ok=True)
 
     def mark_snapshot_lost(self, peer: int) -> None:
-        """Count the peer's snapshot as lost, because the connection broke or it was never sent."""
+        """Mark the Raft snapshot that was sent to `peer`, if any, as lost because sending failed or
+        the connection broke.
+        """
         if peer in self._sent:
             self._record_outcome(peer, ok=False)
 
     def record_reconnect(self, peer: int, at: float) -> None:
-        """Count the peer's snapshot as lost if the peer reconnected after it was sent."""
+        """Mark the Raft snapshot that was sent to `peer` as lost if that follower reconnected, at
+        the time `at`, after the snapshot was sent.
+        """
         sent = self._sent.get(peer)
         if sent is not None and at > sent.at:
             self._record_outcome(peer, ok=False)
 
     @property
     def receivers(self) -> list[int]:
-        """The peers that have not acknowledged their snapshot yet."""
+        """The ids of the followers that were sent a Raft snapshot and have not acknowledged it
+        yet.
+        """
         return list(self._sent)
 
     def clear(self) -> None:
-        """Forget all snapshots, because this node no longer leads."""
+        """Stop tracking all sent Raft snapshots. Called when this node loses leadership."""
         self._sent.clear()
         self._known.clear()
 
     def pop_transfer_outcomes(self, now: float) -> list[tuple[int, bool]]:
-        """Return and forget the known outcomes of sent snapshots, as pairs of a peer's id and
-        whether its snapshot arrived.
+        """Return (follower id, whether it arrived) for each sent Raft snapshot whose outcome has
+        become known since the last call.
 
-        A snapshot that was not acknowledged in time counts as lost.
+        A snapshot that is unacknowledged after `SNAPSHOT_SECONDS_MAX` counts as lost.
         """
         for peer, sent in list(self._sent.items()):
             if now >= sent.at + SNAPSHOT_SECONDS_MAX:

@@ -12,11 +12,15 @@ from typing import Final
 
 WRITE_DELAY_SAMPLES: Final = 10
 IGNORED_SLOWEST_SAMPLES: Final = 2
-"""This many of the slowest writes among the samples are ignored when the mean is computed."""
+"""This many of the slowest recent writes are left out when a voter's mean disk write delay is
+computed, so that isolated outliers do not count.
+"""
 
 
 class WriteDelay:
-    """Measures one voter's write delay in ticks, during one term of a leader."""
+    """Measures how many Raft ticks one voter takes to write new log entries to its disk, as seen by
+    the current leader.
+    """
 
     def __init__(self) -> None:
         self.index = 0
@@ -26,12 +30,14 @@ class WriteDelay:
         `index`; 0 once the voter has stored it.
         """
         self.usual = 0.0
-        """The mean write delay of the recent entries, in ticks and without outliers."""
+        """The mean number of Raft ticks that this voter took to write recent log entries to disk,
+        ignoring the slowest outliers.
+        """
         self._samples = deque([0] * WRITE_DELAY_SAMPLES, maxlen=WRITE_DELAY_SAMPLES)
 
     def tick(self, *, appended: int, written: int) -> None:
-        """Advance the measurement, given the leader's last index and the voter's last written
-        index.
+        """Update the voter's disk write delay on each Raft tick. `appended` is the leader's last
+        log index, and `written` is the last index that the voter has on disk.
         """
         if not self.waiting:
             if appended == self.index:

@@ -14,10 +14,10 @@ class NodeSettings:
     election_seconds: float = 1.0
     message_bytes_max: int = 1 << 20
     message_entries_max: int = 128
-    """The maximum number of entries in one append message.
+    """The maximum number of Raft entries in one append message to a follower.
 
-    The limit is small because entries are read on the event loop, and a probing leader reads them
-    after every heartbeat.
+    The limit is small because reading the entries blocks the event loop, and the leader re-reads
+    them after every heartbeat while it probes for a follower's log position.
     """
     inflight_messages_max: int = 512
     inflight_bytes_max: int = 16 << 20
@@ -26,14 +26,14 @@ class NodeSettings:
 
     @property
     def election_ticks(self) -> int:
-        """Ticks without a leader before an election; a tick is one heartbeat interval."""
+        """The Raft election timeout, expressed in ticks of one heartbeat interval each."""
         return max(2, round(self.election_seconds / self.heartbeat_seconds))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerStatus:
-    """A peer's replication progress, which only the leader knows, and the connection to the
-    peer.
+    """What this node knows about another cluster member: its Raft replication progress (only on the
+    leader), the state of the connection, and when it last sent a message.
     """
 
     progress: ProgressStatus | None
@@ -43,9 +43,11 @@ class PeerStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CatchUpProgress:
-    """The progress of a member that started from a snapshot, until it has caught up.
+    """The progress of a member that has received a Raft snapshot and is catching up with the
+    leader.
 
-    `begin` is the snapshot's index, `end` the leader's last known commit index (0: unknown).
+    `begin` is the snapshot's log index, and `end` is the leader's last known commit index, or 0 if
+    that is unknown.
     """
 
     installing: bool
@@ -65,7 +67,9 @@ class CatchUpProgress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeStatus:
-    """The present status of this node."""
+    """This node's Raft status at one moment: its role, term and leader, its log indexes, and its
+    view of the other members.
+    """
 
     member_id: int
     role: str
@@ -82,7 +86,9 @@ class NodeStatus:
 
     @property
     def is_installing(self) -> bool:
-        """Whether the node is installing a snapshot."""
+        """Whether this node is currently replacing its log and state with a Raft snapshot from the
+        leader.
+        """
         return self.catch_up is not None and self.catch_up.installing
 
     @property

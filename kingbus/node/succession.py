@@ -1,29 +1,30 @@
-"""Decides when to stand for election after the leader's process has ended.
+"""Schedules an early Raft election when the leader's process is known to have exited.
 
-The leader's host then refuses connections at once, so there is no need to wait for the election
-timeout. The voters stand one after another. If several stood at the same moment, perhaps none would
-get a majority, and the next attempt would come only after the timeout. This module must not depend
-on how a member finds out that a process has ended.
+The dead leader's host refuses connections immediately, so there is no need to wait for the election
+timeout. The voters start their elections at staggered times, because simultaneous candidates could
+split the vote. This module must not depend on how a member detects the exit.
 """
 
 from collections.abc import Collection
 
 FIRST_CAMPAIGN_DELAY_SECONDS = 0.015
-"""The delay between the end of the leader's process and the first candidacy, so that the other
-members can notice the failure too.
+"""The delay between noticing that the Raft leader's process has exited and starting the first
+election, which gives the other members time to notice too.
 """
 CAMPAIGN_STAGGER_SECONDS = 0.05
-"""The interval between one voter's candidacy and the next voter's. It is longer than an
-election.
+"""After the Raft leader's process has exited, the voters start their elections this many seconds
+apart. That is longer than an election takes, so the candidates do not split the vote.
 """
 CAMPAIGN_ROUNDS = 3
-"""How often each voter stands for election right after the leader's process has ended. Afterwards
-the normal election timeout applies, because a majority may be missing.
+"""How many early Raft elections each voter starts after the leader's process has exited. If these
+fail, a majority is probably down, and the normal election timeout applies again.
 """
 
 
 class EarlyElectionSchedule:
-    """Schedules when this member stands for election after the leader's process has ended."""
+    """Schedules the times at which this member starts a Raft election after the leader's process
+    has exited, without waiting for the election timeout.
+    """
 
     def __init__(self, member_id: int) -> None:
         self._member_id = member_id
@@ -32,14 +33,15 @@ class EarlyElectionSchedule:
 
     @property
     def next_campaign_time(self) -> float:
-        """The time at which this member next stands for election, or infinity if nothing is
-        scheduled.
+        """The time at which this member starts its next early Raft election, or infinity if no
+        election is scheduled.
         """
         return self._turns[0] if self._turns else float("inf")
 
     def begin(self, *, voters: Collection[int], leader_id: int, term: int, now: float) -> None:
-        """Schedule this member's candidacies after the leader has ended. `voters` may include
-        it.
+        """Schedule this member's early Raft elections, because the process of the leader
+        `leader_id` has exited. The member's position among the remaining `voters` determines its
+        start time.
         """
         heirs = sorted(set(voters) - {leader_id})
         if self._member_id not in heirs:
@@ -55,7 +57,9 @@ class EarlyElectionSchedule:
         ]
 
     def is_due(self, *, leader_id: int, term: int, now: float) -> bool:
-        """Return whether to stand for election now. A new leader or term cancels the schedule."""
+        """Return whether this member should start an early Raft election now, and if so remove that
+        attempt from the schedule. A new leader or a new term cancels all remaining attempts.
+        """
         if leader_id or term != self._term:
             self._turns.clear()
         if now < self.next_campaign_time:

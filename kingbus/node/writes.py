@@ -1,10 +1,9 @@
-"""Group commit: combines pending messages into one write.
+"""Implements group commit for the Raft log, by combining queued storage requests into one disk
+write. This module does no I/O.
 
-The core's append messages are taken strictly in order, and their responses may be sent once the
-write is durable. A message that only moves the commit index causes no write: the index also follows
-from what was applied, so it is stored with the next write.
-
-The functions of this module are pure: they perform no I/O.
+Requests are taken strictly in order, and their Raft responses may be sent once the write is
+durable. A request that only advances the commit index causes no write, because after a restart that
+index can be recovered from the applied state.
 """
 
 from collections import deque
@@ -32,7 +31,9 @@ class CombinedWrite:
 
     @property
     def needs_write(self) -> bool:
-        """Whether anything must be written. A new commit index alone needs no write."""
+        """Whether these combined Raft storage requests need a disk write, because they have
+        entries, a snapshot, or a new term or vote. A new commit index alone needs no write.
+        """
         return self.must_sync
 
 
@@ -71,7 +72,9 @@ def combine_queued_writes(queue: deque[Message], saved: HardState) -> CombinedWr
 
 
 def _merge_entries(held: list[Entry], added: list[Entry]) -> None:
-    """Append `added` to `held`, first removing the entries that `added` replaces."""
+    """Append the Raft entries `added` to the list `held`. Entries of `held` with the same or higher
+    indexes are removed first, because a new leader has overwritten them.
+    """
     if held and added[0].index <= held[-1].index:
         del held[max(0, added[0].index - held[0].index) :]
     assert not held or added[0].index == held[-1].index + 1, (held[-1].index, added[0].index)

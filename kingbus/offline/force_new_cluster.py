@@ -1,8 +1,9 @@
-"""`kingbus storage recover --force-new-cluster`: examines a stopped member, then forces a cluster.
+"""Implements `kingbus storage recover --force-new-cluster`, which turns one stopped member into a
+new cluster after the majority is lost.
 
-This module opens the files in the right order, and collects the information for the operator's
-decision. The steps that change something are in `node.force_new_cluster`. This module must not
-depend on how the operator confirms the recovery.
+This module opens the member's files, and summarizes their contents for the operator to confirm. The
+changes themselves are made by `node.force_new_cluster`. This module must not depend on how the
+operator confirms.
 """
 
 import os
@@ -40,29 +41,35 @@ _T = TypeVar("_T")
 
 
 class CannotForceClusterError(KingbusError):
-    """This directory cannot become a cluster of its own, or already is one."""
+    """`kingbus storage recover --force-new-cluster` is refused, because the data directory has no
+    Raft log or its member is already the cluster's only member.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExaminedMember:
-    """A stopped member that could become a new cluster.
+    """A stopped member that `kingbus storage recover --force-new-cluster` has inspected, and can
+    turn into a new one-member cluster.
 
-    `summary` has the facts that the operator sees before confirming, in the order of output.
+    `summary` holds the facts, in display order, that are shown to the operator for confirmation.
     """
 
     name: str
     summary: dict[str, Any]
     create_new_cluster: "partial[int]"
-    """A function that creates the new cluster and returns its id. It blocks."""
+    """A blocking function that converts this member's data directory into a new one-member cluster,
+    and returns the new cluster id.
+    """
 
 
 @contextmanager
 def examine_member(data_dir: Path, *, key_file: Path | None = None) -> Iterator[ExaminedMember]:
-    """Lock a data directory, and yield the member in it with a summary of its data. Blocks.
+    """Lock a stopped member's data directory for `--force-new-cluster`, and yield a summary of its
+    data together with the function that performs the recovery. Does blocking I/O.
 
-    `key_file` has the cluster key that decrypts the log; without it, the directory's own key is
-    used. Raises CannotForceClusterError, MemberRemovedError, RestartError, SecretError and the
-    errors of storage.
+    `key_file` holds the key for an encrypted Raft log, and defaults to the key in the directory.
+    Raises CannotForceClusterError, MemberRemovedError, RestartError, SecretError or a storage
+    error.
     """
     keys = load_log_keys_from_file(data_dir, key_file)
     with DataDirectory.open_existing(data_dir) as directory:
@@ -105,8 +112,9 @@ def _open_log(
     keys: Keyring,
     form: LogEncodingSettings = PLAIN_LOG_ENCODING,
 ) -> LogStore:
-    """Open the Raft log with its existing segment size, compression and encryption, since a new
-    segment may not fit on the disk.
+    """Open a stopped member's Raft log for writing, with the compression and encryption in `form`.
+    The size of the existing segment files is kept, because a larger new file might not fit on the
+    disk.
     """
     files = LocalFileSystem()
     newest = max(
@@ -167,8 +175,8 @@ def _summarize_member_data(
 
 
 def _apply_remaining_entries(state: RelayState, log: LogStore) -> None:
-    """Apply the Raft entries that this member has not applied yet, because forcing a new cluster
-    will commit them all.
+    """Apply the rest of the Raft log to the in-memory `state`, to show the operator which GTIDs the
+    recovered cluster will have. `--force-new-cluster` commits all of these entries.
     """
     last = log.last_index()
     while state.index < last:
@@ -196,7 +204,9 @@ def _force_new_cluster(
 
 
 def _draw_new_cluster_id(identity: NodeIdentity) -> int:
-    """Draw a random cluster id, so that clusters forced from different members differ."""
+    """Return a random, unused cluster id. It is random so that two clusters recovered from
+    different members of the same old cluster cannot be mistaken for each other.
+    """
     used = {0, identity.cluster_id, *identity.former_ids}
     while (found := int.from_bytes(os.urandom(8), "big")) in used:
         pass

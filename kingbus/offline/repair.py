@@ -1,8 +1,8 @@
-"""`kingbus storage repair`: repairs a stopped member's directory with a peer's admin API.
+"""Implements `kingbus storage repair`, which replaces corrupt Raft log entries of a stopped member
+with copies fetched from another member's admin API.
 
-This module orders the steps and reports them. `storage.repair` finds and proves damage in the log,
-and `relay.check` compares the database with the log. A database that differs is renamed if the next
-start can rebuild it.
+`storage.repair` finds the damage in the log, and `relay.check` compares the index database with the
+log. An inconsistent database is renamed if the next start can rebuild it.
 """
 
 import base64
@@ -27,18 +27,20 @@ _ENTRIES_MISSING_STATUSES = (404, 410)
 
 
 class RepairRefusedError(KingbusError):
-    """This directory cannot be repaired from this peer."""
+    """`kingbus storage repair` cannot repair this data directory, for example because it has no
+    Raft log or the chosen peer belongs to another cluster.
+    """
 
 
 def repair_directory(
     data_dir: Path, api: AdminClient, *, key_file: Path | None = None
 ) -> Iterator[str]:
-    """Repair the directory from a peer, and yield a message after each step. Blocks.
+    """Repair a stopped member's Raft log with entries fetched from the member at `api`, and yield a
+    progress message after each step. Does blocking I/O, and is safe to repeat.
 
-    `key_file` has the cluster key that decrypts the log; without it, the directory's own key is
-    used. A damaged database is rebuilt if the log still has all the entries that are needed. The
-    repair may be repeated at any time. Raises RepairRefusedError, AdminApiError, SecretError and
-    the errors of storage.
+    `key_file` holds the key for an encrypted log, and defaults to the key in the directory. A
+    damaged index database is moved aside if the next start can rebuild it from the log. Raises
+    RepairRefusedError, AdminApiError, SecretError or a storage error.
     """
     keys = load_log_keys_from_file(data_dir, key_file)
     with DataDirectory.open_existing(data_dir) as directory:
@@ -117,8 +119,8 @@ def _find_database_damage(path: Path, log: LogStore, *, compares: bool) -> Stora
         database = StateStore.open_for_reading(path)
         try:
             database.verify()
-            # Compare the database with the log only if no other damage was found, because the
-            # comparison replays the whole log.
+            # Compare the index database with the Raft log only if no other damage was found,
+            # because that comparison replays the whole log and is slow.
             for _ in check_state(database, log) if compares else ():
                 pass
         finally:

@@ -1,10 +1,11 @@
-"""`kingbus storage restore`: creates the first data directory of a new cluster from an archive.
+"""Implements `kingbus storage restore`, which creates the data directory of a new one-member
+cluster from the binlog archive.
 
-This module orders the steps, chooses the identity of the new member, and makes the final report.
-`archive.restore_plan` decides what is restored, and `archive.restored_log` writes it.
+`archive.restore_plan` selects the binlog files, and `archive.restored_log` writes them. This module
+runs those steps and chooses the new member's identity.
 
-The directory is marked before anything is written, and gets its identity last. So no node starts
-with an incomplete directory, and repeating the command starts the restore again.
+The directory is first marked as incomplete, and its identity file is written last. So no node can
+start from a partial restore, and repeating the command starts over.
 """
 
 import os
@@ -89,8 +90,8 @@ def prepare_restore(
 
 
 def _log_capacity_bytes(config: Config) -> int:
-    """Return how many bytes of log fit into `reserve-data-size` without a purge, after the space
-    for the index and for three segments.
+    """Return how many bytes of restored binlogs fit into `reserve-data-size` without causing a
+    purge. Space for the index database and for three Raft log segment files is subtracted.
     """
     reserve = config.reserve_data_size
     return (
@@ -148,11 +149,12 @@ def _write_restored_directory(
 
 
 def _create_single_member_cluster(config: Config, index: int) -> tuple[Cluster, NodeIdentity]:
-    """Create the membership and identity of a cluster that has only this member.
+    """Create the member list and node identity for a one-member cluster that is restored from the
+    binlog archive.
 
-    The cluster gets a new id, so that old members do not take it for their cluster. The former id
-    is kept as `origin_id`, because without a random identity in the log, the server id and UUID
-    that replicas and the source know are derived from it.
+    The cluster gets a new id, so that surviving old members do not mistake it for their own. The
+    old id is kept as `origin_id`, because the MySQL server id and UUID that replicas and the source
+    know may be derived from it.
     """
     former = Cluster.initial(config.initial_members)
     member = former.named(config.name)

@@ -1,5 +1,6 @@
-"""Protobuf messages: what the log's entries, the peers' frames and the stored records carry.
+"""The protobuf message classes for Raft log entries, for network traffic between cluster members,
+and for records in a node's database.
 
-The `.proto` files are the source; `scripts/gen proto` writes the modules beside them and
-`scripts/gen proto --check` finds drift. No logic lives here.
+The modules are generated from the `.proto` files by `scripts/gen proto`; `scripts/gen proto
+--check` detects outdated modules. This package contains no logic.
 """

@@ -18,8 +18,8 @@ should move away from, then for all other nodes. A replica switches to a node wi
 
 
 def nodes_by_preference(sources: ReplicaSourcesData) -> list[SourceNodeData]:
-    """Sort the nodes by suitability for a new replica: live nodes that are not leaving come first,
-    and followers come before the leader.
+    """Sort the kingbus nodes by their suitability as the source for a new replica. Running nodes
+    that are not being taken out of service come first, and Raft followers come before the leader.
     """
     return sorted(
         sources["nodes"],
@@ -28,10 +28,10 @@ def nodes_by_preference(sources: ReplicaSourcesData) -> list[SourceNodeData]:
 
 
 def choose_next_relay_node(sources: ReplicaSourcesData, address: str) -> Address | None:
-    """Choose another live node for a replica that cannot reach the node at `address`.
+    """Choose another running kingbus node for a replica that cannot reach the node at `address`.
 
-    Repeated calls go through all nodes in address order. Returns None if no other node is live, or
-    if `address` does not belong to a node.
+    The next node in address order is chosen, so repeated calls cycle through all nodes. Return None
+    if no other node is available, or if `address` is not a kingbus node.
     """
     nodes = {str(Address(host=node["host"], port=node["port"])): node for node in sources["nodes"]}
     if nodes.pop(address, None) is None:
@@ -41,9 +41,11 @@ def choose_next_relay_node(sources: ReplicaSourcesData, address: str) -> Address
 
 
 def change_node_statements(dialect: Dialect, channel: str, node: Address) -> tuple[str, str, str]:
-    """Build the statements that stop a replication channel, point it at `node`, and start it again.
+    """Build the statements that stop a GTID replication channel, point it at the kingbus node
+    `node`, and start it again.
 
-    They are meant for a channel that has no failover source list. The channel must use GTIDs.
+    They are for replicas that cannot switch nodes by themselves through MySQL's asynchronous
+    connection failover.
     """
     # On MySQL, stop only the I/O thread, so that the replica keeps its relay log.
     thread = "" if dialect.is_mariadb else "IO_THREAD"
@@ -67,11 +69,12 @@ def attach_replica_statements(
     net_timeout: int | None = None,
     moves: bool = True,
 ) -> list[str]:
-    """Build the statements that make a server replicate from `node`.
+    """Build the SQL statements that make a MySQL or MariaDB server replicate from the kingbus node
+    `node`.
 
-    If `moves` is set and the server supports failover source lists, the server also learns the
-    other nodes and fails over to them. Without `channel`, the statements name no channel, which
-    MySQL refuses if the server has several channels.
+    With `moves`, a server that supports MySQL's asynchronous connection failover is also set up to
+    fail over to the other nodes. Without `channel`, the statements have no FOR CHANNEL clause,
+    which MySQL rejects if the server has several channels.
     """
     moves &= dialect.has_source_lists
     attach = dialect.attach(node.host, node.port, user, password, tls=tls, moves=moves)
@@ -101,8 +104,8 @@ def attach_replica_statements(
 def add_managed_source_statement(
     channel: str, group_name: str, node: Address, *, weights: tuple[int, int] = FAILOVER_WEIGHTS
 ) -> str:
-    """Build the statement that makes a replication channel discover all nodes of the relay through
-    `node`.
+    """Build the `asynchronous_connection_failover_add_managed` call with which a MySQL replica
+    discovers all kingbus nodes through `node`, and can then fail over between them.
     """
     return (
         "SELECT asynchronous_connection_failover_add_managed("
@@ -112,14 +115,13 @@ def add_managed_source_statement(
 
 
 def _demotion_statement(primary_ids: list[int]) -> str:
-    """Build the statement that adds a former MariaDB primary's own transactions to its
-    gtid_slave_pos.
+    """Build the statement that sets `gtid_slave_pos` to `gtid_current_pos` on a former MariaDB
+    primary, recognized by a server id in `primary_ids`.
 
-    Otherwise the server would request its own transactions, skip them, and hide the transactions
-    that the relay never received. The statement does nothing on any other server: an ordinary
-    replica would lose its position because of a local write, and the variable cannot be set while
-    another connection replicates. For these reasons MASTER_DEMOTE_TO_SLAVE, which MariaDB 10.10
-    added, is not used.
+    Without it, the server would request and skip its own transactions, which would hide
+    transactions that never reached kingbus. The statement does nothing on other servers: a local
+    write would corrupt an ordinary replica's position, and the variable cannot be set while another
+    channel runs. For the same reasons, MariaDB 10.10's MASTER_DEMOTE_TO_SLAVE is not used.
     """
     ids = ", ".join(str(int(each)) for each in primary_ids)
     return (

@@ -1,5 +1,5 @@
-"""Finds tables that are missing or empty in a copy of the source, which the copy's GTIDs would not
-reveal. This module does not compare all rows.
+"""Finds tables that are missing or empty on a server that should be a copy of the source. Comparing
+GTID sets cannot reveal such tables. Only each table's first row is read.
 """
 
 from collections.abc import Mapping
@@ -30,8 +30,11 @@ def list_user_tables(server: Server) -> dict[Table, str]:
 
 
 def find_possibly_missing_tables(copy: Server, source: Server) -> dict[Table, object]:
-    """Find the tables that are missing or empty in the copy but not at the source, and map each to
-    its first row at the source.
+    """Find the tables that are missing or empty on the server `copy` but not on `source`, and map
+    each to its first row on `source`.
+
+    Replication lag may explain a difference, so confirm the result with
+    `find_tables_still_missing`.
     """
     found: dict[Table, object] = {}
     for table, engine in list_user_tables(source).items():
@@ -64,10 +67,10 @@ def find_tables_still_missing(
 
 
 def _read_first_row(server: Server, table: Table) -> object:
-    """Read a table's first row, as a list of at most one.
+    """Return a list with the table's first row, or an empty list if the table is empty.
 
-    Returns None if the table cannot be read, and `_LOCKED_TABLE_MARKER` if another session keeps it
-    locked.
+    Return None if the table is missing or unreadable, and `_LOCKED_TABLE_MARKER` if another session
+    keeps it locked.
     """
     name = f"{quote_sql_identifier(table.schema)}.{quote_sql_identifier(table.name)}"
     server.ask(f"SET SESSION lock_wait_timeout = {_LOCK_SECONDS_MAX}")

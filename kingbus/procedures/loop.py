@@ -12,25 +12,32 @@ from kingbus.procedures.member import ClusterConnection, should_retry
 
 POLL_SECONDS: Final = 0.02
 POLL_SECONDS_MAX: Final = 0.5
-"""The longest pause between polls. The pause grows as a wait goes on."""
+"""The longest pause between two polls of a `PollingLoop`. The pause grows up to this limit while
+the awaited work makes no progress.
+"""
 FIRST_REPORT_DELAY_SECONDS: Final = 0.5
-"""A wait is reported to the operator only once it has lasted this long."""
+"""How long a polling loop waits without progress before printing its first "waiting: ..." line to
+the operator.
+"""
 PROGRESS_INTERVAL_SECONDS: Final = 5.0
 
 
 class DeadlinePassedError(KingbusError):
-    """The deadline has passed. The message says what the loop was waiting for."""
+    """Raised when a `PollingLoop` reaches its deadline. The message says which condition the loop
+    was still waiting for.
+    """
 
 
 class NotReadyError(KingbusError):
-    """The deadline passed before the failover could happen, so the relay keeps its current
-    source.
+    """Raised when a failover times out before the relay has switched to the new source server. The
+    relay keeps replicating from its current source.
     """
 
 
 class PollingLoop:
-    """A polling loop with an overall deadline of `seconds`. During a long wait, `report`
-    periodically receives a progress line.
+    """Repeats a step of a long operation, such as a failover, until the step succeeds or `seconds`
+    have passed. During a long wait, the callback `report` periodically receives a progress line for
+    the operator.
     """
 
     def __init__(

@@ -1,4 +1,6 @@
-"""The interface through which a procedure sends admin API requests to a member of the cluster."""
+"""Defines the interface through which multi-step operations, such as a failover or an undo, send
+admin API requests to a node of the kingbus cluster.
+"""
 
 from typing import TYPE_CHECKING, Protocol
 
@@ -10,21 +12,26 @@ HTTP_STATUS_UNAVAILABLE = 503
 
 
 class ClusterConnection(Protocol):
-    """A client of the admin API that can move to another member."""
+    """A connection to the kingbus cluster's admin API that can switch to another node when the
+    current node stops answering.
+    """
 
     @property
     def api(self) -> "AdminClient":
-        """The API client of the member that is currently in use."""
+        """The admin API client for the cluster node that currently receives the requests."""
 
     def switch_member(self) -> bool:
-        """Switch to another member that answers. Return False if no member answers."""
+        """Send future admin API requests to another cluster node that answers. Return False if no
+        node answers.
+        """
 
 
 def should_retry(member: ClusterConnection, error: "AdminApiError") -> bool:
-    """Return whether a failed request should be retried, switching to another member if possible.
+    """Return whether a failed admin API request should be retried, and switch to another cluster
+    node if possible.
 
-    A retry makes sense if the cluster has no leader, or if this member is unreachable and another
-    member answers.
+    A retry makes sense if the cluster has no leader (HTTP 503), or if the current node is
+    unreachable and another node answers.
     """
     if error.status not in {HTTP_STATUS_NO_REPLY, HTTP_STATUS_UNAVAILABLE}:
         return False

@@ -8,8 +8,8 @@ from typing import Protocol
 
 
 class ProgressBarUpdate(Protocol):
-    """A callback that updates a progress bar, with the signature of `ApplyProgress.update` in the
-    rich library.
+    """A callback that updates a terminal progress bar. Its keyword arguments are those of the rich
+    library's method for updating a progress task.
     """
 
     def __call__(
@@ -24,8 +24,8 @@ class ProgressBarUpdate(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApplyProgress:
-    """How many transactions and bytes a server has applied, out of a total of `transactions` and
-    `size`.
+    """A database server's progress in applying binlog transactions: how many transactions and bytes
+    it has applied, out of a total of `transactions` transactions and `size` bytes.
     """
 
     transactions: int
@@ -40,8 +40,8 @@ class ApplyProgress:
         )
 
     def seconds_left(self, seconds: float) -> int | None:
-        """Estimate the remaining time, given that `seconds` have elapsed. Return None while there
-        is too little data.
+        """Estimate the seconds until all bytes are applied, from the rate over the `seconds`
+        elapsed so far. Return None during the first second, or if nothing has been applied yet.
         """
         if not self.applied_bytes or seconds < 1:
             return None

@@ -22,8 +22,9 @@ from kingbus.texts import quote_shell_word
 
 
 def fetch_recorded_servers(member: ClusterConnection, channel: str) -> list[DatabaseInstance]:
-    """List the database servers that the cluster has recorded for a channel. The list is empty if
-    the node or its leader runs a version that does not record servers.
+    """Fetch the source and replicas that are registered with the kingbus cluster for a replication
+    channel. The list is empty if the node or the cluster's leader runs a version too old to keep
+    such a register.
     """
     try:
         return [
@@ -76,8 +77,8 @@ def check_new_replica_can_join(
     server: Server,
     facts: DatabaseServerFacts,
 ) -> None:
-    """Raise KingbusError if a new server cannot replicate alongside the recorded instances, for
-    example because its server id is taken.
+    """Raise KingbusError if a new server cannot become a replica of the relay, for example because
+    it has no GTIDs, or shares its server_id or UUID with the relay or a registered server.
     """
     address, status = facts.address, member.api.get_binlog_syncer_status(channel=channel)
     for name in {each["name"] for each in member.api.get_channels() if each["source"]} - {channel}:
@@ -89,7 +90,8 @@ def check_new_replica_can_join(
     if not facts.dialect.is_mariadb and server.rows("SELECT @@GLOBAL.gtid_mode")[0][0] != "ON":
         hint = "restart it with gtid_mode=ON and enforce_gtid_consistency=ON"
         raise KingbusError(f"{address} has no GTIDs", hint=hint)
-    # Require a unique server id, because a replica silently skips the events that have its own.
+    # Require a unique server_id, because a replica silently skips events that carry its own
+    # server_id.
     ids = {status["syncer_id"]: "the relay"}
     for entry in fetch_recorded_servers(member, channel):
         if entry.address == address:

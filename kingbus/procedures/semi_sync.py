@@ -1,7 +1,8 @@
-"""`kingbus source semi-sync on`: makes the source's commits wait for the relay.
+"""Implements `kingbus source semi-sync on`, which makes the source's commits wait for the relay's
+acknowledgement.
 
-The relay is switched first, or commits would wait for nobody. The long timeout comes last, once
-an acknowledgement of the relay has arrived at the source.
+Acknowledgements are enabled at the relay first, because commits would otherwise hang. The source's
+long semi-sync timeout is set last, once an acknowledgement from the relay has arrived.
 """
 
 from collections.abc import Callable
@@ -55,8 +56,8 @@ def get_source_address(status: SyncerStatusData) -> str:
 def switch_on(
     member: ClusterConnection, channel: str, account: OperatorAccount, report: Callable[[str], None]
 ) -> list[str]:
-    """Enable semi-sync at the relay and the source, and wait until the relay reports that commits
-    are safe.
+    """Enable semi-sync at the relay and the source, and wait until the relay reports that every
+    commit waits for its acknowledgement.
 
     Returns notes for the operator. Raises KingbusError on failure.
     """
@@ -91,8 +92,8 @@ def switch_on(
 
     def safe() -> str | None:
         now = status()
-        # Wait for the final timeout to be reported, because the relay may last have seen the short
-        # timeout of the acknowledgement test.
+        # Wait until the relay sees the source's final, long semi-sync timeout. It may still report
+        # the short timeout that this command set while testing acknowledgements.
         timeout = (now.get("source_semi_sync") or SAFE_SETTINGS).get("timeout")
         is_stored = timeout == SAFE_SETTINGS["timeout"] and not is_commit_safety_unrecorded(now)
         if now.get("commits_are_safe") and is_stored and not now.get("known_loss"):
@@ -117,7 +118,8 @@ def switch_on(
         raise KingbusError(
             "the receiver is stopped, so commits would wait", hint="kingbus source start"
         )
-    # Refuse a leader of an older version, which would never report that commits are safe.
+    # Refuse if the cluster's leader runs an older kingbus version whose status lacks
+    # `commits_are_safe`, because this command would wait for that field in vain.
     if "commits_are_safe" not in before:
         raise KingbusError(
             "enabling semi-sync needs a later version of kingbus than the leader runs",
@@ -143,8 +145,8 @@ def switch_on(
             wait_until(member, attached, report)
             prove_acknowledgement(server, undo, report)
             undo.pop_all()
-        # Grant before setting the long timeout, since a GRANT that waits for the relay blocks every
-        # login.
+        # Run the GRANT before setting the long semi-sync timeout, because a GRANT that hangs
+        # waiting for the relay's acknowledgement blocks every login.
         is_granted = _grant_reserved_connection(server, before["mysql_user"], report)
         settings = enable_safe_semi_sync(server)
         wait_until(member, safe, report)
@@ -240,17 +242,18 @@ def _grant_reserved_connection(server: Server, user: str, report: Callable[[str]
 
 
 def enable_safe_semi_sync(server: Server) -> dict[str, str]:
-    """Enable semi-sync at a source with the safe settings, so that its commits wait for the relay.
-    Returns the variables that were set.
+    """Enable semi-sync at the source with settings under which a commit always waits for the
+    relay's acknowledgement, installing the plugin if necessary. Return the variables that were set.
     """
     if (state := look(server)).semi_sync is None:
-        # Leave `super_read_only` off afterwards: setting it again would look as if an operator had
-        # made the server read-only.
+        # Installing the plugin switches `super_read_only` off. Leave it off, because the failover
+        # guard would take a manually set `super_read_only` for an operator's decision to keep the
+        # server read-only.
         server.execute_statements(statements.install_semi_sync_statements(state))
         state = look(server)
     assert state.semi_sync is not None, "the plugin is installed"
-    # The secondaries of a replication group would stop applying if they waited for a semi-sync
-    # replica.
+    # In Group Replication, do not wait while no semi-sync replica is connected, because the group's
+    # secondaries have none and would stop applying transactions.
     wanted = SAFE_SETTINGS | ({"wait_no_replica": "OFF"} if state.is_in_group else {})
     settings = {name: wanted[name] for name in state.semi_sync.settings if name in wanted}
     server.execute_statements(statements.enable_semi_sync_statements(state, settings))

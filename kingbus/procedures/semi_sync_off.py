@@ -1,9 +1,9 @@
-"""`kingbus source semi-sync off`: the emergency exit, which lets the source commit without the
-relay.
+"""Implements `kingbus source semi-sync off`, the emergency command that lets the source commit
+without waiting for the relay's acknowledgements.
 
-The relay and the guards are warned first, so that no failover relies on semi-sync any longer.
-Sessions with stuck commits are killed before semi-sync is switched off, because switching it off
-would confirm those commits to their clients.
+The relay and the failover guards are warned first, so that no failover assumes that the relay has
+every commit. Sessions with hanging commits are killed before semi-sync is switched off, because
+switching it off would report those commits as successful to their clients.
 """
 
 import time
@@ -33,7 +33,9 @@ from kingbus.servers.server import OperatorAccount, Server
 from kingbus.state.choice import select_gtids_written_by
 
 STUCK_COMMIT_SECONDS: Final = 1.0
-"""Waiting commits count as stuck if no commit is acknowledged for this long."""
+"""Commits that wait for semi-sync are considered to hang if the source receives no acknowledgement
+for this many seconds.
+"""
 RESPONSE_TIMEOUT_SECONDS: Final = 10.0
 _NO_FREE_CONNECTION_HINT: Final = (
     "the server keeps one connection for a user with CONNECTION_ADMIN or SUPER: close the session "
@@ -131,14 +133,17 @@ def _replaced_source_error(address: str, rejoin: str) -> KingbusError:
 
 
 def _check_server_is_not_replica(server: Server, state: DatabaseServerFacts) -> None:
-    """Refuse a read-only server that replicates. A source is read-only too after a restart."""
+    """Raise KingbusError if the server is read-only and replicates, because the operator has then
+    probably named a replica instead of the source. Being read-only is not enough, since a restarted
+    source is read-only too.
+    """
     links = []
     if state.guards:
         # Ignore a refusal, because the user may lack the privilege to list replication channels.
         with suppress(ServerRefusedError):
             links = [link for link in server.replica_status() if link.applies]
-    # A source may have a leftover channel running too, but such a channel has not connected since
-    # the server started.
+    # Ignore a running replication channel that has never connected if this server has written
+    # transactions of its own, because a source may have such a leftover channel.
     has_written = bool(select_gtids_written_by(state.uuid, state.executed))
     if links := [link for link in links if link.source_id or not has_written]:
         raise KingbusError(
@@ -220,10 +225,10 @@ def _log_in(server: Server) -> DatabaseServerFacts:
 
 
 def _disable_semi_sync(server: Server, state: DatabaseServerFacts, *, is_stuck: bool) -> None:
-    """Switch semi-sync off at the server, after killing the sessions of any stuck commits.
+    """Switch semi-sync off at the server. If commits hang waiting for an acknowledgement
+    (`is_stuck`), first kill their sessions, so that their clients are not told that they succeeded.
 
-    A commit that begins while this function runs is confirmed to its client, like all later
-    commits.
+    A commit that begins while this function runs succeeds normally, like all later commits.
     """
     needs = rights.SEMI_SYNC_SWITCH_PRIVILEGES + (
         rights.KILL_COMMITS_PRIVILEGES if is_stuck else ()

@@ -1,8 +1,9 @@
-"""Finds out whether the relay's acknowledgements arrive at the source, before commits rely on them.
+"""Tests whether the relay's semi-sync acknowledgements reach the source, before commits are made to
+depend on them.
 
-A proxy such as MySQL Router passes a dump on, but nothing that the relay sends back. MySQL does not
-count the acknowledgements that it receives, only the commits that they release. So the trial needs
-a commit that waits, and gives it a short timeout.
+A proxy such as MySQL Router forwards the binlog stream, but not the acknowledgements that the relay
+sends back. MySQL counts only the commits that acknowledgements release, so the test needs a commit
+that waits, and gives it a short timeout.
 """
 
 import time
@@ -27,7 +28,9 @@ ACK_TEST_DURATION_SECONDS: Final = 5.0
 POLL_INTERVAL_SECONDS: Final = 0.1
 
 _HARMLESS_LOGGED_STATEMENT: Final = "FLUSH ENGINE LOGS"
-"""Every server logs this statement as a transaction, and it changes no data, also on replicas."""
+"""A statement that changes no data, but is logged as a transaction. It serves as a test commit when
+checking that semi-sync acknowledgements reach the source.
+"""
 _TEST_COMMIT_PRIVILEGES: Final = (
     PrivilegeNeed(
         purpose="make a test commit that checks semi-sync acknowledgements while no "
@@ -40,8 +43,9 @@ _TEST_COMMIT_PRIVILEGES: Final = (
 def undo_after_failure(
     undo: ExitStack, put_back: Callable[[], None], what: str, report: Callable[[str], None]
 ) -> None:
-    """Register `put_back` on the `undo` stack to restore the settings of `what`. A failure of
-    `put_back` is only reported, so that it cannot hide the original error.
+    """Register the callback `put_back` on the exit stack `undo`, to restore the semi-sync settings
+    of `what` (the relay or the source) if the command fails. An error in `put_back` is only
+    reported, so that it cannot hide the original error.
     """
 
     def attempt() -> None:
@@ -56,20 +60,21 @@ def undo_after_failure(
 
 
 def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str], None]) -> None:
-    """Verify that an acknowledgement from the relay releases a commit at the source, or raise
-    KingbusError.
+    """Test that a semi-sync acknowledgement from the relay releases a commit at the source, and
+    raise KingbusError if none does.
 
-    The caller must have checked that commits depend on the relay's acknowledgement. A callback that
-    restores the source's settings is pushed onto `undo`. If the source already waits for
-    acknowledgements, its timeout is kept, since a shorter timeout could confirm commits that the
-    relay lacks.
+    The caller must have checked that no other replica can acknowledge in the relay's place. A
+    callback that restores the source's settings is pushed onto `undo`. If commits already wait for
+    semi-sync, the timeout is not shortened, because that could confirm commits which the relay
+    lacks.
     """
     state = look(server)
     before = state.semi_sync
     assert before is not None, "the plugin is installed"
     if before.is_enabled and not before.is_waiting:
-        # Require the privilege for a test commit, because only a commit that times out can return
-        # the source to asynchronous mode.
+        # The source has timed out and fallen back to asynchronous replication. If the test fails,
+        # only another timed-out commit restores that state, so require the privilege to make a test
+        # commit.
         state.require_privileges(_TEST_COMMIT_PRIVILEGES)
     if not (before.is_enabled and before.is_waiting):
         trial, back = _trial_statements(state, before)
@@ -117,7 +122,7 @@ def _trial_statements(state: DatabaseServerFacts, before: SemiSync) -> tuple[lis
         f"{timeout} {TRIAL_TIMEOUT_MILLISECONDS}",
         statements.set_semi_sync_statement(before, "ON"),
     ]
-    # A source that had fallen back to asynchronous replication is left enabled: switching semi-sync
-    # off and on would make commits wait again.
+    # When restoring the settings, leave semi-sync enabled if it was enabled but had timed out
+    # before the test, because switching it off and on would make commits wait again.
     back = [*([] if before.is_enabled else [off]), f"{timeout} {before.settings['timeout']}"]
     return trial, back

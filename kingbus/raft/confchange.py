@@ -1,9 +1,9 @@
-"""Raft configurations (the sets of voters and learners), and the changes between them.
+"""Computes changes of a Raft cluster's membership (its sets of voters and learners).
 
-Simple changes alter at most one voter; larger changes go through a joint configuration (Raft
-thesis, sections 4.1 and 4.3). A voter that becomes a learner while the outgoing half still counts
-its vote waits in `learners_next` until the joint configuration is left. A change is computed on
-copies, so it either succeeds completely or has no effect.
+A simple change alters at most one voter. Larger changes go through joint consensus, in which both
+the old and the new voters must agree (Raft thesis, sections 4.1 and 4.3). An old voter that becomes
+a learner waits in `learners_next` until joint consensus ends. A change is computed on copies, so it
+either succeeds completely or has no effect.
 """
 
 from collections.abc import Iterable, Mapping
@@ -24,9 +24,10 @@ from kingbus.raft.types import (
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The voters and learners of a Raft cluster.
+    """The membership of a Raft cluster: its voters and its non-voting learners.
 
-    `learners_next` are outgoing voters that become learners when the joint configuration is left.
+    During a joint consensus membership change, `learners_next` holds the old voters that become
+    learners when the change completes.
     """
 
     voters: JointConfig = field(default_factory=JointConfig)
@@ -104,10 +105,10 @@ class Changer:
     def simple(
         self, changes: Iterable[ConfChangeSingle]
     ) -> tuple[Configuration, dict[int, Progress]]:
-        """Compute a Raft membership change that needs no joint configuration: at most one voter and
-        any number of learners.
+        """Return the Raft membership and per-member replication progress after a change that needs
+        no joint consensus, because it alters at most one voter (and any number of learners).
 
-        Raises ConfChangeError.
+        Raises ConfChangeError if the change is not allowed.
         """
         draft = self._copy_configuration()
         if draft.outgoing:
@@ -120,11 +121,11 @@ class Changer:
     def enter_joint(
         self, changes: Iterable[ConfChangeSingle], *, auto_leave: bool
     ) -> tuple[Configuration, dict[int, Progress]]:
-        """Enter a joint configuration: the current voters become its outgoing half, and `changes`
-        give the incoming half.
+        """Begin a Raft joint consensus phase, and return the resulting membership and per-member
+        replication progress. The current voters become the old voter set, and applying `changes` to
+        them gives the new voter set.
 
-        Decisions need both majorities until the joint configuration is left. Raises
-        ConfChangeError.
+        Until the phase ends, decisions need a majority of both sets. Raises ConfChangeError.
         """
         draft = self._copy_configuration()
         if draft.outgoing:
@@ -137,7 +138,10 @@ class Changer:
         return self._finalize_configuration(draft)
 
     def leave_joint(self) -> tuple[Configuration, dict[int, Progress]]:
-        """Leave the joint configuration by dropping its outgoing half. Raises ConfChangeError."""
+        """End a Raft joint consensus phase by dropping the old voter set, and return the resulting
+        membership and per-member replication progress. Raises ConfChangeError if no such phase is
+        in progress.
+        """
         draft = self._copy_configuration()
         if not draft.outgoing:
             raise ConfChangeError("can't leave a non-joint config")
@@ -233,8 +237,9 @@ class Changer:
             draft.progress.pop(member, None)
 
     def _new_progress(self, *, is_learner: bool) -> Progress:
-        # A new member counts as active from the start. Otherwise the leader could step down at the
-        # next quorum check, before that member can answer.
+        # Mark a newly added Raft member as recently active. Otherwise the leader's next check for a
+        # reachable majority could fail, and make it step down, before the new member has had time
+        # to answer.
         return Progress(
             match=0,
             next=max(self._last_index, 1),
@@ -245,7 +250,10 @@ class Changer:
 
 
 def _assert_consistent(configuration: Configuration, progress: Mapping[int, Progress]) -> None:
-    """Assert that a configuration and its progress map are consistent."""
+    """Assert that a Raft membership is valid: `progress` has an item for exactly its members, no
+    node is both voter and learner, and the joint consensus fields are set only during joint
+    consensus.
+    """
     voters = configuration.voters
     assert voters.ids | configuration.learners | configuration.learners_next == set(progress), (
         f"progress of {sorted(progress)} does not fit configuration {configuration}"
@@ -267,8 +275,9 @@ def restore(
     max_inflight_msgs: int,
     max_inflight_bytes: int = 0,
 ) -> tuple[Configuration, dict[int, Progress]]:
-    """Build a configuration and a new progress map from a stored ConfState. Raises
-    ConfChangeError.
+    """Rebuild the Raft membership from its stored form `conf_state`, and return it with fresh
+    replication progress for each member. Raises ConfChangeError if the stored membership
+    contradicts itself.
     """
     configuration, progress = Configuration(), dict[int, Progress]()
 

@@ -1,7 +1,7 @@
-"""The parameters of one Raft node, and their validation.
+"""Defines and validates the settings of one Raft node.
 
-Times are counted in ticks, whose length only the host knows. The random generator is passed in:
-with the same generator and the same inputs a node always does the same.
+Times are counted in clock ticks, whose length the calling code chooses. The random generator is
+passed in, so that a node with the same seed and the same inputs always behaves identically.
 """
 
 import random
@@ -15,7 +15,9 @@ from kingbus.raft.types import NO_LIMIT, NONE, STORAGE_THREADS
 
 
 class Logger(Protocol):
-    """The logger to which the Raft core writes. `logging.Logger` implements this protocol."""
+    """The logging interface that the Raft state machine needs. The standard `logging.Logger`
+    implements this protocol.
+    """
 
     def debug(self, msg: str, /, *args: object) -> None: ...
     def info(self, msg: str, /, *args: object) -> None: ...
@@ -24,36 +26,42 @@ class Logger(Protocol):
 
 
 class SilentLogger:
-    """A logger that ignores everything."""
+    """A logger that discards all messages. The Raft state machine uses it if no logger is
+    configured.
+    """
 
     def debug(self, msg: str, /, *args: object) -> None:
-        """Discard the message."""
+        """Discard a debug log message."""
 
     def info(self, msg: str, /, *args: object) -> None:
-        """Discard the message."""
+        """Discard an informational log message."""
 
     def warning(self, msg: str, /, *args: object) -> None:
-        """Discard the message."""
+        """Discard a warning log message."""
 
     def error(self, msg: str, /, *args: object) -> None:
-        """Discard the message."""
+        """Discard an error log message."""
 
 
 class ReadOnlyOption(Enum):
-    """How a leader confirms that it still leads before it answers a read-index request."""
+    """The method by which a Raft leader makes sure that it is still the leader before it answers a
+    linearizable read request (ReadIndex).
+    """
 
     SAFE = "safe"
-    """The leader confirms its leadership by a round of heartbeats to a quorum."""
+    """Before answering a linearizable read, the Raft leader sends heartbeats and waits until a
+    majority has answered, which proves that it is still the leader.
+    """
     LEASE_BASED = "lease-based"
-    """The leader relies on its lease. This needs `check_quorum`, and clocks that do not drift
-    apart.
+    """The Raft leader answers linearizable reads at once, trusting that no other leader is elected
+    within an election timeout. This needs `check_quorum`, and clocks that do not drift apart.
     """
 
 
 @dataclass(slots=True, kw_only=True)
 class RaftConfig:
-    """The settings of one Raft node. Sizes are in bytes, and times are in ticks of the caller's
-    clock.
+    """The settings of one Raft node. Sizes are in bytes, and times are counted in calls of
+    `RawNode.tick`.
     """
 
     id: int
@@ -63,23 +71,25 @@ class RaftConfig:
     otherwise all nodes would start elections at once.
     """
     election_tick: int = 10
-    """The number of ticks without a leader before an election. The actual timeout is random, from
-    this value up to twice this value.
+    """The minimum number of clock ticks that a Raft follower waits without hearing from a leader
+    before it starts an election. The actual timeout is random, from this value up to twice this
+    value.
     """
     heartbeat_tick: int = 1
     """The number of clock ticks between two heartbeats of the Raft leader."""
     applied: int = 0
-    """The index of the last Raft log entry that was applied before this start. Entries up to this
-    index are not applied again.
+    """The index of the last Raft log entry that was applied before the node restarted. Entries up
+    to this index are not applied again.
     """
     conf_index: int = 0
-    """The Raft log index at which the stored membership (`ConfState`) took effect, if that index is
-    above `applied`.
+    """The index of the Raft log entry that produced the stored set of voters and learners. It
+    matters only if it is above `applied`: membership changes up to this index are then not applied
+    again.
     """
     async_storage_writes: bool = False
     max_size_per_msg: int = 1 << 20
-    """The maximum bytes of log entries in one append message. The limit keeps a rejected message or
-    a slow connection cheap.
+    """The maximum bytes of Raft log entries in one AppendEntries message. The limit keeps the
+    wasted work small if a follower rejects the message or its connection is slow.
     """
     max_entries_per_msg: int = 0
     """The maximum number of Raft log entries in one append message. 0 means no limit.
@@ -88,26 +98,28 @@ class RaftConfig:
     many small entries to one peer therefore never keeps the leader from the other peers for long.
     """
     max_committed_size_per_ready: int = 0
-    """The limit, in bytes, for the committed entries that are being applied. 0 means
-    `max_size_per_msg`.
+    """The maximum bytes of committed Raft log entries that may be handed to the application and not
+    yet reported as applied. 0 means the value of `max_size_per_msg`.
     """
     max_uncommitted_entries_size: int = 0
-    """The leader refuses proposals while more than this many bytes of entries are uncommitted. 0
-    means no limit.
+    """The Raft leader refuses a proposal that would raise the total size of its uncommitted log
+    entries above this many bytes. 0 means no limit.
     """
     max_inflight_msgs: int = 256
-    """Maximum number of unacknowledged append messages to one peer."""
+    """The maximum number of AppendEntries messages that the Raft leader may send to one follower
+    without an acknowledgement.
+    """
     max_inflight_bytes: int = 0
-    """The maximum bytes of log entries that may be sent to one peer without an acknowledgement. 0
-    means no limit.
+    """The maximum bytes of Raft log entries that the leader may send to one follower without an
+    acknowledgement. 0 means no limit.
     """
     check_quorum: bool = False
-    """Whether the leader steps down without a quorum, and followers of an active leader refuse to
-    vote.
+    """Whether the Raft leader steps down if no majority has answered it for an election timeout.
+    This also makes followers ignore vote requests while they still hear from their leader.
     """
     pre_vote: bool = False
-    """Whether a node first asks the others if it could win an election, before it raises its term
-    and starts one.
+    """Whether to use Raft's pre-vote: a node first asks the other voters if it could win an
+    election, and raises its term and starts the election only if a majority agrees.
     """
     read_only_option: ReadOnlyOption = ReadOnlyOption.SAFE
     disable_proposal_forwarding: bool = False
@@ -119,8 +131,8 @@ class RaftConfig:
     logger: Logger = field(default_factory=SilentLogger)
 
     def __post_init__(self) -> None:
-        """Validate the settings, raising ConfigError with every problem, and resolve the limits
-        that are 0.
+        """Validate the Raft settings, and raise one ConfigError that lists every invalid setting.
+        Then replace the limits that are 0 with their effective values, such as `NO_LIMIT`.
         """
         problems = [
             ConfigProblem(key=f"raft.{key}", message=message, invalid_value=getattr(self, key))

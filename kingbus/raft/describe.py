@@ -1,6 +1,7 @@
-"""Formats the Raft core's inputs and outputs as text, for logs and golden tests.
+"""Formats Raft messages, log entries and states as text, for logs and for tests that compare with
+expected output.
 
-The notation is etcd's: hexadecimal ids and quoted data.
+The notation is that of etcd's Raft library, with hexadecimal node ids and quoted data.
 """
 
 from kingbus.raft.ready import Ready, SoftState
@@ -35,7 +36,9 @@ _CHARACTER_ESCAPES = {'"': '\\"', "\\": "\\\\", "\n": "\\n", "\t": "\\t", "\r": 
 
 
 def quote(data: bytes) -> str:
-    """Format data in double quotes, escaping everything but printable ASCII."""
+    """Format bytes as a double-quoted string for Raft logs and tests, escaping everything but
+    printable ASCII. Data beyond `DATA_SHOWN_MAX` bytes is cut off.
+    """
     text = "".join(
         _CHARACTER_ESCAPES.get(chr(byte))
         or (chr(byte) if 0x20 <= byte < 0x7F else f"\\x{byte:02x}")
@@ -46,7 +49,9 @@ def quote(data: bytes) -> str:
 
 
 def describe_id(node_id: int) -> str:
-    """Format the id of a message's sender or receiver."""
+    """Format the id of a Raft message's sender or receiver: hexadecimal for a node, and a name such
+    as `AppendThread` for a reserved id.
+    """
     if node_id == NONE:
         return "None"
     if node_id == APPEND_THREAD:
@@ -61,21 +66,23 @@ def _format_member_ids(ids: tuple[int, ...]) -> str:
 
 
 def describe_operations(changes: tuple[ConfChangeSingle, ...]) -> str:
-    """Format a configuration change's operations as in `v1 l2 r3 u4`: voter, learner, remove,
-    update.
+    """Format the operations of a Raft membership change as a letter and a node id each. For
+    example, `v1 l2 r3 u4` means: add voter 1, add learner 2, remove node 3, update node 4.
     """
     return " ".join(f"{_CONF_CHANGE_LETTERS[change.type]}{change.node_id}" for change in changes)
 
 
 def describe_conf_change(change: ConfChangeV2) -> str:
-    """Format a configuration change in etcd's long form, with its transition and operations."""
+    """Format a Raft membership change for log messages in etcd's notation, as `transition:...
+    changes:{type:... node_id:...}`.
+    """
     return f"transition:{change.transition}" + "".join(
         f" changes:{{type:{single.type} node_id:{single.node_id}}}" for single in change.changes
     )
 
 
 def describe_entry(entry: Entry) -> str:
-    """Format an entry as `term/index type data`."""
+    """Format a Raft log entry for logs and tests as `term/index type data`."""
     if entry.type is EntryType.NORMAL:
         text = quote(entry.data)
     else:
@@ -84,12 +91,14 @@ def describe_entry(entry: Entry) -> str:
 
 
 def describe_entries(entries: list[Entry]) -> str:
-    """Format entries with one line for each entry."""
+    """Format Raft log entries for logs and tests, with one line for each entry."""
     return "".join(f"{describe_entry(entry)}\n" for entry in entries)
 
 
 def describe_conf_state(conf_state: ConfState) -> str:
-    """Format the voters and learners of a stored configuration."""
+    """Format a Raft membership for logs and tests, as in `Voters:[1 2 3] VotersOutgoing:[]
+    Learners:[4] ...`.
+    """
     return (
         f"Voters:{_format_member_ids(conf_state.voters)} "
         f"VotersOutgoing:{_format_member_ids(conf_state.voters_outgoing)} "
@@ -100,7 +109,7 @@ def describe_conf_state(conf_state: ConfState) -> str:
 
 
 def describe_snapshot(snapshot: Snapshot) -> str:
-    """Format a snapshot's index, term and configuration."""
+    """Format a Raft snapshot's log index, term and membership for logs and tests."""
     return (
         f"Index:{snapshot.index} Term:{snapshot.term} "
         f"ConfState:{describe_conf_state(snapshot.conf_state)}"
@@ -108,7 +117,9 @@ def describe_snapshot(snapshot: Snapshot) -> str:
 
 
 def describe_message(message: Message, indent: str = "") -> str:
-    """Format a message, on several lines if it has more than one entry, a snapshot or responses."""
+    """Format a Raft message for logs and tests. The text has several lines if the message carries
+    more than one log entry, a snapshot or nested responses.
+    """
     text = (
         f"{indent}{describe_id(message.from_)}->{describe_id(message.to)} {message.type} "
         f"Term:{message.term} Log:{message.log_term}/{message.index}"
@@ -148,8 +159,8 @@ def describe_hard_state(hard_state: HardState) -> str:
 
 
 def describe_ready(ready: Ready) -> str:
-    """Format the pending work of the Raft state machine (a `Ready`) as text, in the order in which
-    the caller must handle its parts.
+    """Format a `Ready` (the Raft state to write, the messages to send and the log entries to apply)
+    as text for logs and tests.
     """
     text = ""
     if ready.soft_state is not None:

@@ -1,6 +1,7 @@
-"""The errors of the Raft core.
+"""Defines the exceptions of the Raft state machine and its log storage.
 
-They tell the host what it can do next. A broken invariant is an assertion and ends the process.
+The calling code can recover from these exceptions. A broken Raft invariant instead fails an
+assertion, which ends the process.
 """
 
 from kingbus.errors import KingbusError
@@ -22,8 +23,8 @@ class ProposalDroppedError(RaftError):
 
 
 class StepLocalMessageError(RaftError):
-    """A Raft message arrived from another node, although its type may only be produced by this node
-    itself.
+    """A Raft message from another node was refused, because its type is internal to a node, such as
+    the timer message that starts an election.
     """
 
     def __init__(self, message: str = "raft: cannot step raft local message") -> None:
@@ -46,7 +47,7 @@ class ConfChangeError(RaftError):
 
 
 class DecodeError(RaftError):
-    """The bytes do not encode a configuration change."""
+    """The data of a Raft log entry is not a valid protobuf encoding of a membership change."""
 
 
 class CompactedError(RaftError):

@@ -1,32 +1,39 @@
-"""Tracks the append messages to one peer that were sent but not yet acknowledged.
+"""Tracks the AppendEntries messages that the Raft leader has sent to one follower and that are not
+yet acknowledged.
 
-Their number and payload bytes are limited, which bounds the leader's memory for a slow peer.
+The number and the total size of these messages are limited, so that a slow follower cannot use up
+the leader's memory.
 """
 
 
 class Inflights:
-    """The window of unacknowledged append messages to one peer, as (last index, bytes) in the order
-    sent.
+    """Tracks the unacknowledged AppendEntries messages from the Raft leader to one follower, for
+    flow control. Each message is kept as the index of its last log entry and its size in bytes.
     """
 
     __slots__ = ("_window", "bytes", "bytes_max", "count", "is_full", "messages_max")
 
     def __init__(self, messages_max: int, bytes_max: int = 0) -> None:
-        """Create an empty window. A `bytes_max` of 0 means no limit on bytes."""
+        """Start with no unacknowledged messages, and allow up to `messages_max` messages and
+        `bytes_max` bytes to await the follower's acknowledgement. A `bytes_max` of 0 means no limit
+        on bytes.
+        """
         self.messages_max = messages_max
         self.bytes_max = bytes_max
         self.bytes = 0
         self.count = 0
-        """The number of append messages that were sent to the peer and are not yet acknowledged."""
+        """The number of AppendEntries messages that the Raft leader has sent to this follower and
+        that are not yet acknowledged.
+        """
         self.is_full = messages_max <= 0
-        """Whether so many messages or bytes are unacknowledged that no further append may be sent
-        to the peer. The last message may exceed the byte limit.
+        """Whether so many messages or bytes are unacknowledged that the Raft leader must send this
+        follower no more log entries. The last message sent may have exceeded the byte limit.
         """
         self._window: list[tuple[int, int]] = []
 
     def add(self, last_index: int, size: int) -> None:
-        """Record a sent message whose last entry is at `last_index`, with `size` bytes of
-        payload.
+        """Record that the Raft leader has sent the follower a message with `size` bytes of log
+        entries up to `last_index`, which now awaits an acknowledgement.
         """
         window = self._window
         assert not self.is_full, "cannot add into a full window of in-flight messages"
@@ -37,8 +44,8 @@ class Inflights:
         self.is_full = self.count >= self.messages_max or 0 != self.bytes_max <= self.bytes
 
     def free_up_to(self, index: int) -> None:
-        """Remove the messages up to and including the entry `index`, which the peer has
-        acknowledged.
+        """Stop tracking the messages that the follower has acknowledged, which are those whose last
+        Raft log entry is at or below `index`. The leader may then send further messages.
         """
         count = 0
         for last_index, size in self._window:
@@ -51,8 +58,8 @@ class Inflights:
         self.is_full = self.count >= self.messages_max or 0 != self.bytes_max <= self.bytes
 
     def reset(self) -> None:
-        """Forget all unacknowledged append messages, because replication to the peer starts
-        anew.
+        """Forget all unacknowledged messages to the follower. The Raft leader does this when it
+        switches between probing the follower's log, streaming entries and sending a snapshot.
         """
         self._window.clear()
         self.count = self.bytes = 0

@@ -1,9 +1,10 @@
-"""The log as Raft sees it: the stable part in storage, the unstable tail, and three indexes.
+"""Presents the Raft log as one sequence of the entries on disk and the newer entries in memory, and
+tracks how far the log is committed and applied.
 
-The invariant is applied <= applying <= committed <= last. `applying` is the last index given to the
-host to apply, and `applied` the last index that the host reported as applied; at most
-`max_applying_size` bytes lie between them. This module follows section 5.3 of the Raft paper, with
-the fast search for the point where two logs diverge.
+The invariant is applied <= applying <= committed <= last index. `applying` is the last index handed
+to the application, and `applied` the last index that the application has reported as applied; at
+most `max_applying_size` bytes lie between them. This module follows section 5.3 of the Raft paper,
+including the fast search for the point where two logs diverge.
 """
 
 from kingbus.raft.config import Logger
@@ -21,14 +22,14 @@ from kingbus.raft.types import (
 
 SEARCHED_BYTES_MAX = 64 << 20
 SEARCHED_ENTRIES_MAX = 1 << 15
-"""One search of the Raft log for an unapplied membership change reads at most this many bytes and
-entries, because the search blocks the caller.
+"""Before starting an election, a Raft node searches its log for an unapplied membership change. One
+search reads at most this many bytes and entries, because it blocks the caller.
 """
 
 
 class RaftLog:
-    """Presents the Raft log entries that are on disk and those that are not yet durable as one
-    sequence.
+    """Presents the Raft log entries on disk and the newer entries that are still only in memory as
+    one sequence, and tracks the commit index and the applied index.
     """
 
     def __init__(
@@ -50,8 +51,8 @@ class RaftLog:
         entries are handed out to be applied. `RawNode.tick` clears the flag, so that the read is
         retried.
         """
-        # The entries after `applied` and up to this index are known to contain no membership
-        # change.
+        # The Raft log index up to which `has_unapplied_conf_change` has searched without finding a
+        # membership change. The next search resumes after this index.
         self._searched = 0
 
     def __str__(self) -> str:
@@ -64,7 +65,9 @@ class RaftLog:
         )
 
     def first_index(self) -> int:
-        """Return the index of the first stored entry, or of the next entry if the log is empty."""
+        """Return the index of the oldest Raft log entry that has not been compacted away. If the
+        log is empty, return the index that the next entry will get.
+        """
         index = self.unstable.first_index()
         return self._storage.first_index() if index is None else index
 
@@ -83,9 +86,11 @@ class RaftLog:
         return self.term(index), index
 
     def term(self, index: int) -> int:
-        """Return the term of an entry, or of the entry just before the first.
+        """Return the term of the Raft log entry at `index`. The term of the last compacted entry,
+        at `first_index()` - 1, is also still known.
 
-        Raises CompactedError for a lower index, and UnavailableError for an index above the last.
+        Raises CompactedError for a lower index, and UnavailableError for an index above the last
+        entry.
         """
         term = self.unstable.term(index)
         if term is not None:
@@ -97,22 +102,24 @@ class RaftLog:
         return self._storage.term(index)
 
     def term_or_zero(self, index: int) -> int:
-        """Return the term of an entry, or 0 if the entry is not in the log."""
+        """Return the term of the Raft log entry at `index`, or 0 if that entry was compacted away
+        or does not exist yet.
+        """
         try:
             return self.term(index)
         except (CompactedError, UnavailableError):
             return 0
 
     def match_term(self, term: int, index: int) -> bool:
-        """Return whether this log has an entry with this term at this index."""
+        """Return whether this node's Raft log has an entry with the given `term` at `index`."""
         try:
             return self.term(index) == term
         except (CompactedError, UnavailableError):
             return False
 
     def is_up_to_date(self, term: int, index: int) -> bool:
-        """Return whether a log that ends in (term, index) is at least as up-to-date as this log
-        (paper, 5.4.1).
+        """Return whether a candidate whose last log entry has this `term` and `index` is at least
+        as up to date as this node, which is required for granting it a vote (Raft paper, 5.4.1).
         """
         own_term, own_index = self.last_entry_id()
         return term > own_term or (term == own_term and index >= own_index)
@@ -132,10 +139,11 @@ class RaftLog:
     def maybe_append(
         self, prev_term: int, prev_index: int, entries: list[Entry], leader_commit: int
     ) -> int | None:
-        """Append a leader's entries after (prev_term, prev_index), and take its commit index.
+        """On a Raft follower, append the leader's `entries` after the entry at `prev_index`,
+        replacing conflicting entries, and advance the commit index towards `leader_commit`.
 
-        Returns the index of the last entry known to equal the leader's, or None if the previous
-        entry is not in this log.
+        Return the index of the last entry that is now known to match the leader's log, or None if
+        this log has no entry with `prev_term` at `prev_index`.
         """
         if not self.match_term(prev_term, prev_index):
             return None
@@ -150,8 +158,8 @@ class RaftLog:
         return last_new
 
     def find_conflict(self, entries: list[Entry]) -> int:
-        """Return the index of the first of `entries` that is not in this log, or 0 if all of them
-        are.
+        """Return the index of the first of the leader's `entries` that this node's Raft log lacks
+        or has with a different term. Return 0 if the log already has all of them.
         """
         for entry in entries:
             if not self.match_term(entry.term, entry.index):
@@ -166,10 +174,11 @@ class RaftLog:
         return 0
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return the highest (index, term) at or below `index` whose term is not above `term`.
+        """Return the index and term of the last Raft log entry at or below `index` whose term is at
+        most `term`. The returned term is 0 if it is unknown.
 
-        A log that has the entry (index, term) can match this log only there or below, so whole
-        terms are skipped at once. The returned term is 0 if it is unknown.
+        After a rejected append, this finds the highest index at which the leader's and the
+        follower's logs may still match, without going back one entry per message.
         """
         while index > 0:
             try:
@@ -196,9 +205,7 @@ class RaftLog:
         self.unstable.restore(snapshot)
 
     def commit_to(self, index: int) -> None:
-        """Raise the commit index to `index`. A lower index than the current commit index is
-        ignored.
-        """
+        """Raise the Raft commit index to `index`, unless it is already that high."""
         if index <= self.committed:
             return
         last = self.last_index()
@@ -209,7 +216,10 @@ class RaftLog:
         self.committed = index
 
     def maybe_commit(self, term: int, index: int) -> bool:
-        """Commit up to `index` if the entry there is of `term` (paper, 5.4.2)."""
+        """Raise the Raft commit index to `index` if the entry there has the given `term`, and
+        return whether the commit index rose. A leader may commit only entries of its own term by
+        majority count (Raft paper, 5.4.2).
+        """
         if index <= self.committed or term == 0 or not self.match_term(term, index):
             return False
         self.commit_to(index)
@@ -225,7 +235,8 @@ class RaftLog:
         return (
             not self._applying_paused
             and not self.is_unreadable
-            and self.unstable.snapshot is None  # A pending snapshot must be applied first.
+            # A snapshot received from the leader must be applied before any later log entry.
+            and self.unstable.snapshot is None
             and self.applying < self._get_last_appliable_index(allow_unstable=allow_unstable)
         )
 
@@ -248,8 +259,8 @@ class RaftLog:
         return entries
 
     def accept_applying(self, index: int, size: int, *, allow_unstable: bool) -> None:
-        """Record that the Raft log entries up to `index`, of `size` bytes, were handed to the
-        caller to be applied.
+        """Record that the committed Raft log entries up to `index` were handed to the application
+        but are not yet applied. Their `size` in bytes counts against the limit for such entries.
         """
         assert self.applying <= index <= self.committed, (self.applying, index, self.committed)
         self.applying = index
@@ -263,7 +274,9 @@ class RaftLog:
         )
 
     def applied_to(self, index: int, size: int) -> None:
-        """Record that the entries up to `index`, of `size` bytes, have been applied."""
+        """Record that the application has applied the Raft log entries up to `index`. Their `size`
+        in bytes no longer counts against the limit for entries that are being applied.
+        """
         assert self.applied <= index <= self.committed, (self.applied, index, self.committed)
         self.applied = index
         self.applying = max(self.applying, index)
@@ -277,15 +290,17 @@ class RaftLog:
         return self.unstable.snapshot or self._storage.snapshot()
 
     def entries(self, lo: int, max_size: int, max_count: int = NO_LIMIT) -> list[Entry]:
-        """Return entries from `lo` on, within both limits but at least one entry. Raises
-        CompactedError.
+        """Return consecutive Raft log entries from index `lo` on, at most `max_count` entries and
+        `max_size` bytes. The first entry is returned even if it is larger. Raises CompactedError if
+        entry `lo` is no longer stored.
         """
         last = min(self.last_index(), lo + max_count - 1)
         return [] if lo > last else self.slice(lo, last + 1, max_size)
 
     def slice(self, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """Return entries `lo` to `hi` - 1, up to `max_size` bytes but at least one entry. Raises
-        CompactedError.
+        """Return the Raft log entries with indexes `lo` to `hi` - 1, cut off at `max_size` bytes.
+        The first entry is returned even if it is larger. Raises CompactedError if entry `lo` is no
+        longer stored.
         """
         if lo < self.first_index():
             raise CompactedError
@@ -309,15 +324,16 @@ class RaftLog:
         return stable + unstable
 
     def has_unapplied_conf_change(self) -> bool:
-        """Return whether a configuration change is committed but not yet applied.
+        """Return whether the Raft log may have a committed membership change that is not yet
+        applied, in which case this node must not start an election.
 
-        The result is also True if one search cannot cover all unapplied entries. The next call
-        continues the search.
+        The result is also True if the unapplied entries are unreadable or too many for one call to
+        search. The next call continues the search.
         """
         lo, hi = max(self.applied, self._searched) + 1, self.committed + 1
         if self.unstable.snapshot is not None:
-            # Skip the entries that the pending snapshot covers, because the snapshot's membership
-            # is already active.
+            # Do not search the log entries that a just-received Raft snapshot replaces, because the
+            # membership in that snapshot is already in effect.
             lo = max(lo, self.unstable.snapshot.index + 1)
         stop, room = min(hi, lo + SEARCHED_ENTRIES_MAX), SEARCHED_BYTES_MAX
         while lo < stop and room > 0:

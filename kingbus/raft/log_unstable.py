@@ -1,8 +1,9 @@
-"""Holds the tail of the Raft log, and any snapshot, that are not yet known to be durable.
+"""Holds in memory the newest Raft log entries, and any received snapshot, until they are known to
+be on disk.
 
-`offset` is the index of the first unstable entry. Entries that a Ready gave to the host stay here
-until the host reports that they are durable. `in_progress` is the first index that the host has not
-been given, so that no entry is written twice.
+`offset` is the index of the first held entry. An entry stays here until the calling code reports
+that its disk write has finished. `in_progress` is the first index that has not yet been handed out
+for writing, so that no entry is written twice.
 """
 
 from kingbus.raft.config import Logger
@@ -35,8 +36,9 @@ class Unstable:
         self._logger = logger
 
     def first_index(self) -> int | None:
-        """Return the Raft log's first index if a snapshot that is not yet durable determines it,
-        and otherwise None.
+        """Return the first index of the Raft log if a snapshot from the leader is waiting to be
+        written to disk: the log then begins right after that snapshot. Otherwise return None, and
+        the caller asks the storage.
         """
         return None if self.snapshot is None else self.snapshot.index + 1
 
@@ -73,14 +75,14 @@ class Unstable:
         return self.in_progress < self.offset + len(self.entries)
 
     def next_snapshot(self) -> Snapshot | None:
-        """Return the snapshot that must be written to disk, or None if there is none or its write
-        has already begun.
+        """Return the Raft snapshot that was received from the leader and must be written to disk,
+        or None if there is no such snapshot or its write has already begun.
         """
         return None if self.snapshot_in_progress else self.snapshot
 
     def accept_in_progress(self) -> None:
-        """Record that the caller has begun to write all pending Raft log entries and the snapshot
-        to disk.
+        """Record that the caller has begun to write all held Raft log entries and any held snapshot
+        to disk, so that they are not handed out for writing again.
         """
         self.in_progress = self.offset + len(self.entries)
         if self.snapshot is not None:
@@ -123,8 +125,8 @@ class Unstable:
         self.in_progress = max(self.in_progress, self.offset)
 
     def stable_snapshot_to(self, index: int) -> None:
-        """Drop the snapshot at `index` from memory, because the caller has reported that it is on
-        disk.
+        """Drop the Raft snapshot with log index `index` from memory, because the caller has
+        reported that the snapshot is now on disk.
         """
         if self.snapshot is not None and self.snapshot.index == index:
             self.snapshot = None
@@ -158,7 +160,8 @@ class Unstable:
                 "the leader's log",
                 start,
             )
-            # Build a new list, so that slices that were returned earlier do not change.
+            # Build a new list of Raft log entries instead of truncating in place, so that lists
+            # returned to callers earlier do not change.
             self.entries = self.entries[: start - self.offset] + entries
             self.in_progress = min(self.in_progress, start)
 

@@ -1,8 +1,9 @@
-"""Tracks what the leader knows about one peer's log, and what it may send to that peer.
+"""Tracks how far the Raft leader has replicated its log to one follower, following the design of
+etcd's Raft.
 
-There are three states. `probe` sends one message at a time until the leader knows where the logs
-match. `replicate` streams optimistically within the window of in-flight messages. `snapshot` waits
-until the peer has installed a snapshot. This follows the progress design of etcd's Raft.
+There are three states. In `probe`, the leader sends one message at a time until it knows where the
+two logs match. In `replicate`, it streams entries up to a limit of unacknowledged messages. In
+`snapshot`, it waits until the follower has installed a snapshot.
 """
 
 from enum import Enum
@@ -24,8 +25,9 @@ class ProgressState(Enum):
 
 
 class Progress:
-    """What the Raft leader knows about one peer's log, and which entries it sends next. `match` is
-    always below `next`.
+    """The Raft leader's record of replication to one member. `match` is the highest log index that
+    the member is known to have, and `next`, which is always higher, is the index of the next entry
+    to send.
     """
 
     __slots__ = (
@@ -51,9 +53,13 @@ class Progress:
     ) -> None:
         assert match < next, (match, next)
         self.match = match
-        """The highest index known to be in the peer's log."""
+        """The highest index up to which this member's Raft log is known to match the leader's
+        log.
+        """
         self.next = next
-        """The index of the next entry to send; everything between match and next is in flight."""
+        """The index of the next Raft log entry to send to this member. Entries after `match` and
+        before this index are not yet acknowledged.
+        """
         self.sent_commit = 0
         """The highest commit index that the Raft leader has sent to this peer, kept to avoid
         sending the same commit index twice.
@@ -75,7 +81,9 @@ class Progress:
         self.is_learner = is_learner
 
     def copy(self) -> "Progress":
-        """Return a copy that shares this object's window of in-flight messages."""
+        """Return a shallow copy of this member's replication progress. The copy shares `inflights`,
+        the tracker of unacknowledged messages, with the original.
+        """
         copied = Progress(
             match=self.match,
             next=self.next,
@@ -129,7 +137,9 @@ class Progress:
         self.inflights.reset()
 
     def note_sent_entries(self, count: int, size: int) -> None:
-        """Record that an append with `count` entries and `size` bytes of payload was sent."""
+        """Record that the Raft leader has sent this member `count` log entries with `size` bytes of
+        data, and pause further sending if the leader must now wait for an acknowledgement.
+        """
         if self.state is ProgressState.REPLICATE:
             if count > 0:
                 self.next += count
@@ -158,7 +168,9 @@ class Progress:
         self.sent_commit = index
 
     def maybe_update(self, index: int) -> bool:
-        """Record that the peer acknowledged `index`. Returns False if that was already known."""
+        """Record that this member has acknowledged the Raft log up to `index`, and resume sending
+        to it. Return False, changing nothing, if it had already acknowledged that index.
+        """
         if index <= self.match:
             return False
         self.match = index
@@ -167,18 +179,20 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """Lower `next`, because the peer rejected the append after the index `rejected` and may
-        match at `hint`.
+        """Move back the index of the next Raft log entry to send, because this member has rejected
+        the entries following index `rejected`. `hint` is the highest index at which its log may
+        match the leader's.
 
-        Returns False if the rejection is outdated and was ignored.
+        Return False if the rejection is outdated and was ignored.
         """
         if self.state is ProgressState.REPLICATE:
             if rejected <= self.match:
                 return False
             self.next = self.match + 1
         else:
-            # Ignore a rejection that does not answer the latest probe, because only one probing
-            # append is in flight at a time.
+            # While the leader searches for the last entry that both logs share, it sends one
+            # message at a time. Ignore a rejection that does not answer the latest of these
+            # messages.
             if self.next - 1 != rejected:
                 return False
             self.next = max(min(rejected, hint + 1), self.match + 1)
@@ -204,5 +218,7 @@ class Progress:
 
 
 def describe_progress(progress: dict[int, Progress]) -> str:
-    """Format the progress of all peers, with one line for each, ordered by id."""
+    """Format the Raft leader's replication progress for each member as one line of text, ordered by
+    node id.
+    """
     return "".join(f"{peer}: {progress[peer]}\n" for peer in sorted(progress))

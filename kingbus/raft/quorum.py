@@ -1,7 +1,8 @@
-"""Majorities: what a quorum has acknowledged, and the result of a vote.
+"""Computes Raft majorities: the highest log index that a majority of voters has stored, and the
+result of an election.
 
-A joint configuration (Raft thesis, section 4.3) decides only if both halves decide the same. An
-empty half agrees to everything.
+During joint consensus (Raft thesis, section 4.3), a decision needs a majority of both the old and
+the new voters. An empty set of voters agrees to everything.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -28,13 +29,15 @@ class VoteResult(Enum):
 
 @dataclass(frozen=True, slots=True)
 class MajorityConfig:
-    """A set of voters that decides by majority."""
+    """The node ids of one set of Raft voters, with methods that decide elections and commits by a
+    majority of that set.
+    """
 
     voters: frozenset[int] = frozenset()
 
     @classmethod
     def of(cls, ids: Iterable[int] = ()) -> Self:
-        """Create the configuration with these voter ids."""
+        """Create a set of Raft voters from their node ids."""
         return cls(frozenset(ids))
 
     def __str__(self) -> str:
@@ -50,7 +53,8 @@ class MajorityConfig:
         return iter(self.voters)
 
     def committed_index(self, acknowledged: Callable[[int], int | None]) -> int:
-        """Return the highest index that a majority has acknowledged. An unknown index (None) counts
+        """Return the highest Raft log index that a majority of these voters has stored.
+        `acknowledged` returns that index for one voter's id, or None if it is unknown, which counts
         as 0.
         """
         if not self.voters:
@@ -60,7 +64,9 @@ class MajorityConfig:
         return indexes[count - (count // 2 + 1)]
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Return whether these votes have won, lost or not yet decided the election."""
+        """Return whether a Raft election is won, lost or still undecided among these voters.
+        `votes` maps the id of each voter that has answered to whether it granted its vote.
+        """
         if not self.voters:
             return VoteResult.WON
         quorum = len(self.voters) // 2 + 1
@@ -78,7 +84,9 @@ class MajorityConfig:
         return VoteResult.LOST
 
     def describe(self, acknowledged: Callable[[int], int | None]) -> str:
-        """Format the acknowledged indexes as a table, with bars that show their order."""
+        """Format the Raft log index that each voter has acknowledged as a table for tests and
+        debugging. A voter with a higher index gets a longer bar.
+        """
         if not self.voters:
             return "<empty majority quorum>"
         count = len(self.voters)
@@ -121,7 +129,9 @@ class JointConfig:
 
     @property
     def ids(self) -> frozenset[int]:
-        """The ids of all voters, in the old or the new membership."""
+        """The node ids of all Raft voters. During a membership change, this includes both the old
+        and the new voters.
+        """
         return self.incoming.voters | self.outgoing.voters
 
     @property
@@ -141,8 +151,8 @@ class JointConfig:
         return min(index, self.outgoing.committed_index(acknowledged))
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Return the result of an election, which is won only if a majority of both the old and the
-        new voters agrees.
+        """Return whether a Raft election is won, lost or still undecided. During a membership
+        change, winning needs a majority of both the old and the new voters.
         """
         results = {self.incoming.vote_result(votes), self.outgoing.vote_result(votes)}
         if VoteResult.LOST in results:

@@ -58,8 +58,8 @@ from kingbus.raft.types import (
 )
 
 CAMPAIGN_TRANSFER = b"CampaignTransfer"
-"""This value marks a vote request that results from a leadership transfer. Nodes consider such a
-request even while they still hear from the current leader.
+"""The `context` of a Raft vote request that results from a deliberate leadership transfer. Voters
+consider such a request even while they still hear from the current leader.
 """
 
 _VOTE_REQUEST_TYPES = frozenset((MessageType.VOTE, MessageType.PRE_VOTE))
@@ -101,17 +101,17 @@ class Raft:
         self.is_learner = False
         self.configuration = confchange.Configuration()
         self.progress: dict[int, Progress] = {}
-        """The progress of each member, in ascending order of ids, which is the order in which peers
-        are visited.
+        """How far the Raft log is replicated to each member, by node id. The keys are in ascending
+        order, so messages to the members are always sent in the same order.
         """
         self.votes: dict[int, bool] = {}
         self.lead_transferee = NONE
         self.pending_conf_index = 0
-        """The index of the last configuration change that may be unapplied. No new change is
-        proposed before it is applied.
+        """The Raft log index of the latest membership change that may not be applied yet. The
+        leader accepts no new membership change until it has applied this index.
         """
         self.conf_index = 0
-        """The log index of the change that produced the current configuration."""
+        """The index of the Raft log entry that produced the current set of voters and learners."""
         self.uncommitted_size = 0
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
@@ -121,8 +121,8 @@ class Raft:
         self.read_states: list[ReadState] = []
         self.read_only = ReadOnly()
         self.reads_before_commit: list[Message] = []
-        """The linearizable read requests that wait until this leader has committed an entry of its
-        own term.
+        """The linearizable read requests that wait until this new Raft leader has committed an
+        entry of its own term, because its commit index may be outdated until then.
         """
         self._handlers = self._make_handlers()
 
@@ -156,17 +156,21 @@ class Raft:
 
     @property
     def hard_state(self) -> HardState:
-        """The node's term, vote and commit index, which must be written to disk."""
+        """This node's Raft term, vote and commit index, which must be written to disk to survive a
+        restart.
+        """
         return HardState(self.term, self.vote, self.log.committed)
 
     @property
     def soft_state(self) -> SoftState:
-        """The known leader and this node's role, which need not be written to disk."""
+        """The id of the known Raft leader and this node's Raft role. Neither is written to disk."""
         return SoftState(self.leader_id, self.role)
 
     @property
     def is_promotable(self) -> bool:
-        """True if this node may become leader: a voter that is not installing a snapshot."""
+        """Whether this node may start a Raft election: it must be a voter, and must not be
+        installing a snapshot.
+        """
         own = self.progress.get(self.id)
         return own is not None and not own.is_learner and self.log.unstable.snapshot is None
 
@@ -196,14 +200,15 @@ class Raft:
         self._queue_message(replace(message, to=self.leader_id, term=0))
 
     def send_append(self, to: int) -> None:
-        """Send the next log entries to a peer. The message is sent even without entries, because it
-        also carries the commit index.
+        """Send the member `to` the next Raft log entries that it lacks. The message is sent even if
+        there are no new entries, because it also carries the commit index.
         """
         self.maybe_send_append(to, send_if_empty=True)
 
     def maybe_send_append(self, to: int, *, send_if_empty: bool) -> bool:
-        """Send entries or a snapshot to a peer, as its progress allows. Returns False if nothing
-        was sent.
+        """Send the member `to` the next Raft log entries that it lacks, or a snapshot if those
+        entries were compacted away. Return False if nothing was sent, for example because the
+        leader must first wait for that member's answer.
         """
         progress = self.progress[to]
         if progress.is_paused:
@@ -212,9 +217,9 @@ class Raft:
         max_size, max_count = self.config.max_size_per_msg, self.config.max_entries_per_msg
         try:
             previous_term = self.log.term(previous)
-            # Send no entries if too many are unacknowledged. An empty append may still be sent: if
-            # all earlier messages were lost, its rejection makes the leader probe the peer's log
-            # again.
+            # Include no log entries if too many messages to this follower are unacknowledged. An
+            # empty message is still useful: if all earlier messages were lost, the follower rejects
+            # it, and the leader then resends the missing entries.
             if progress.state is not ProgressState.REPLICATE or not progress.inflights.is_full:
                 entries = self.log.entries(progress.next, max_size, max_count)
             else:
@@ -333,8 +338,8 @@ class Raft:
             )
 
     def become_follower(self, term: int, leader_id: int) -> None:
-        """Make this node a follower of `leader_id` in `term`. A `leader_id` of 0 means that the
-        leader is unknown.
+        """Make this node a Raft follower of the node `leader_id` in `term`. A `leader_id` of 0
+        means that the leader is unknown.
         """
         self._reset_for_term(term)
         self.leader_id = leader_id
@@ -350,7 +355,8 @@ class Raft:
 
     def _become_pre_candidate(self) -> None:
         assert self.role is not Role.LEADER, "a leader does not campaign"
-        # Keep the term and the vote, because a pre-vote only asks whether an election could be won.
+        # Do not raise the Raft term or change the vote, because a pre-vote only asks the other
+        # voters whether this node could win an election.
         self.votes = {}
         self.leader_id = NONE
         self.role = Role.PRE_CANDIDATE
@@ -364,12 +370,12 @@ class Raft:
         own = self.progress[self.id]
         own.become_replicate()
         own.recent_active = True
-        # The log may hold an uncommitted configuration change, so no new change is proposed until
-        # all current entries are applied. Searching the log for such a change would cost more than
-        # this caution.
+        # The new leader's log may hold an unapplied membership change, so refuse further membership
+        # changes until all existing entries are applied. That is cheaper than searching the log for
+        # such a change.
         self.pending_conf_index = self.log.last_index()
-        # Append an empty entry, because entries of older terms are committed only together with an
-        # entry of this term (Raft paper, 5.4.2).
+        # A new leader appends an empty log entry, because entries of older terms can be committed
+        # only together with an entry of the leader's own term (Raft paper, 5.4.2).
         appended = self._append_proposal([Entry(0, 0)])
         assert appended, "the empty entry of a new leader is never refused"
         self.logger.info("%x became leader at term %d", self.id, self.term)
@@ -381,7 +387,9 @@ class Raft:
         self.vote = candidate
 
     def tick(self) -> None:
-        """Advance the election or heartbeat timer by one tick."""
+        """Advance the Raft timers by one clock tick, which may make a leader send heartbeats or
+        another node start an election.
+        """
         if self.role is Role.LEADER:
             self._tick_heartbeat()
         else:
@@ -439,8 +447,9 @@ class Raft:
                 handler(message)
 
     def _handle_higher_term(self, message: Message) -> bool:
-        """Handle a message with a higher term than this node's. Returns False if the message must
-        be ignored.
+        """Handle a Raft message whose term is higher than this node's, usually by becoming a
+        follower in that term. Return False if the message must be ignored, which applies to a vote
+        request while the current leader is still heard from.
         """
         kind = message.type
         if kind in _VOTE_REQUEST_TYPES:
@@ -593,8 +602,8 @@ class Raft:
             # Grant the vote even if this node is a learner: a committed membership change that it
             # has not applied yet may have made it a voter.
             self._log_vote("cast", message)
-            # Answer with the request's term, because a pre-vote is granted for a term that has not
-            # begun.
+            # Grant the vote with the request's term instead of this node's term, because a Raft
+            # pre-vote request concerns a future term.
             self._queue_message(
                 Message(_VOTE_RESPONSE_TYPES[kind], message.from_, term=message.term)
             )
@@ -625,8 +634,9 @@ class Raft:
         )
 
     def _count_votes(self) -> tuple[int, int, VoteResult]:
-        """Count the current voters' votes, and return the numbers granted and rejected, and the
-        result.
+        """Count the votes in this node's Raft election, ignoring learners and non-members. Return
+        the number of granted votes, the number of rejections, and whether the election is won, lost
+        or undecided.
         """
         voters = [
             granted
@@ -669,8 +679,8 @@ class Raft:
                 self._become_leader()
                 self.broadcast_append()
         elif result is VoteResult.LOST:
-            # Return to being a follower in this node's own term, because a lost pre-vote for the
-            # next term does not begin that term.
+            # The election is lost, so become a follower again. Use this node's term and not the
+            # message's, because a Raft pre-vote concerns a future term that has not begun.
             self.become_follower(self.term, NONE)
 
     def _handle_leader_append(self, message: Message) -> None:
@@ -689,8 +699,8 @@ class Raft:
         self._handle_snapshot(message)
 
     def _accept_sender_as_leader(self, message: Message) -> None:
-        """Accept the message's sender as the leader of this term, and restart the election
-        timer.
+        """Accept the sender of an append, heartbeat or snapshot message as the Raft leader of the
+        current term, and restart this node's election timer.
         """
         if self.role is Role.FOLLOWER:
             self.election_elapsed = 0
@@ -760,8 +770,9 @@ class Raft:
         self._queue_message(Message(MessageType.APP_RESP, message.from_, index=index))
 
     def _restore_from_snapshot(self, snapshot: Snapshot) -> bool:
-        """Replace the log and the configuration with a snapshot. Returns False if that is not
-        needed or not allowed.
+        """Replace this follower's Raft log and membership with the leader's snapshot. Return False
+        without replacing them if the log already reaches the snapshot's index, or if the snapshot
+        does not list this node as a member.
         """
         if snapshot.index <= self.log.committed:
             return False
@@ -787,12 +798,13 @@ class Raft:
             )
             self.log.commit_to(snapshot.index)
             return False
-        # Build the configuration first, so that an impossible one is refused before anything has
-        # changed.
+        # Rebuild the snapshot's membership before replacing the Raft log, so that a snapshot with
+        # an invalid membership is refused before anything has changed.
         restored = self._configuration_from_state(snapshot.conf_state, snapshot.index)
         self.log.restore(snapshot)
-        # Remember the index of the snapshot's membership, which may be newer than the snapshot.
-        # Applying older membership changes again would undo a committed change.
+        # A snapshot may carry a Raft membership that is newer than the snapshot's own log index.
+        # Remember that membership's index, so that older membership changes in the log are skipped
+        # instead of undoing it.
         self.conf_index = max(snapshot.conf_index, snapshot.index)
         self.switch_to_configuration(*restored)
         last_term, last_index = self.log.last_entry_id()
@@ -849,13 +861,14 @@ class Raft:
             self.term,
             message.from_,
         )
-        # Start the election without a pre-vote, because the leader has just asked to be replaced.
+        # Start the Raft election without a pre-vote, because the current leader has asked this node
+        # to take over.
         self._start_election_if_allowed(pre_vote=False, transfer=True)
 
     def _handle_forget_leader(self, _message: Message) -> None:
         if self.config.read_only_option is ReadOnlyOption.LEASE_BASED:
-            # Refuse to forget the leader, because lease-based reads rely on nobody being elected
-            # during the leader's lease.
+            # Ignore the request to forget the Raft leader. This node could then vote at once, but
+            # lease-based reads rely on no new leader being elected within an election timeout.
             self.logger.error("ignoring MsgForgetLeader due to ReadOnlyLeaseBased")
             return
         if self.leader_id != NONE:
@@ -907,8 +920,8 @@ class Raft:
         self.broadcast_append()
 
     def _find_conf_change_error(self, entry: Entry, pending_conf_index: int) -> str | None:
-        """Return why the configuration change in this entry may not be proposed now, or None if it
-        may.
+        """Return the reason why the leader must refuse the Raft membership change in `entry`, for
+        example because an earlier change is still unapplied. Return None if the change is allowed.
         """
         try:
             change = decode_conf_change(entry).as_v2()
@@ -930,9 +943,9 @@ class Raft:
         elif not joint and leaves:
             why = "not in joint state; refusing empty conf change"
         else:
-            # All earlier changes are applied, so this change will apply to the current
-            # configuration. Try it now, because a committed change that cannot be applied would
-            # stop every node.
+            # Test the proposed membership change on a copy of the current membership, because a
+            # committed change that cannot be applied would stop every node. The test is reliable
+            # because all earlier changes are applied.
             try:
                 self._make_config_changer().change(change)
             except ConfChangeError as error:
@@ -948,8 +961,8 @@ class Raft:
         return why
 
     def _append_proposal(self, proposals: list[Entry]) -> bool:
-        """Append proposals to the leader's own log. Returns False if too much is already
-        uncommitted.
+        """Append the proposed entries to the leader's own Raft log. Return False, appending
+        nothing, if they would exceed the size limit for uncommitted entries.
         """
         size = payloads_size(proposals)
         if (
@@ -957,9 +970,9 @@ class Raft:
             and size > 0
             and self.uncommitted_size + size > self.config.max_uncommitted_entries_size
         ):
-            # If nothing is uncommitted, a proposal of any size is accepted. Empty entries are
-            # always accepted, because a new leader needs one, and so does leaving a joint
-            # configuration.
+            # Refuse a proposal that exceeds the size limit for uncommitted entries. The limit does
+            # not apply if nothing is uncommitted, nor to empty entries, which Raft needs to begin a
+            # term and to end joint consensus.
             self.logger.warning(
                 "%x appending new entries to log would exceed uncommitted entry size limit; "
                 "dropping proposal",
@@ -973,19 +986,19 @@ class Raft:
             for position, entry in enumerate(proposals)
         ]
         last_index = self.log.append(entries)
-        # The leader acknowledges its own entries like a peer, so they count towards the majority
-        # only once they are durable.
+        # The Raft leader sends itself an acknowledgement that is delivered after the disk write, so
+        # that its own copy of the entries counts towards the majority only once it is durable.
         self._queue_message(Message(MessageType.APP_RESP, self.id, index=last_index))
         return True
 
     def _reduce_uncommitted_size(self, size: int) -> None:
-        # Never let the uncommitted size fall below 0, because entries proposed before this node
-        # became leader were not counted.
+        # Never let the count of uncommitted bytes fall below 0. Applied Raft log entries are
+        # subtracted even if an earlier leader proposed them, in which case they were never added.
         self.uncommitted_size = max(self.uncommitted_size - size, 0)
 
     def maybe_commit(self) -> bool:
-        """Advance the commit index to the highest entry that a quorum has, if that entry is of the
-        current term.
+        """Advance the Raft commit index to the highest entry that a majority has stored, if that
+        entry is of the current term. Return whether the commit index rose.
         """
         index = self.configuration.voters.committed_index(self._get_peer_match_index)
         return self.log.maybe_commit(self.term, index)
@@ -1036,8 +1049,8 @@ class Raft:
             self.send_append(peer)
         if peer == self.id:
             return
-        # Send as many appends as possible, because the acknowledgement may have made room for
-        # several messages.
+        # Send this follower further log entries until flow control stops it, because its
+        # acknowledgement may have covered several outstanding messages.
         while self.maybe_send_append(peer, send_if_empty=False):
             pass
         if peer == self.lead_transferee and progress.match == self.log.last_index():
@@ -1056,8 +1069,9 @@ class Raft:
         )
         next_probe = message.reject_hint
         if message.log_term > 0:
-            # Also skip back over this log's entries whose term is above the peer's hint, because
-            # those entries cannot match the peer's log either.
+            # The follower has rejected an append and reported the term of its last entry that may
+            # match. Skip back over the leader's entries with a higher term, because they cannot be
+            # in the follower's log.
             next_probe, _ = self.log.find_conflict_by_term(message.reject_hint, message.log_term)
         if progress.maybe_decrease(message.index, next_probe):
             self.logger.debug("%x decreased progress of %x to [%s]", self.id, peer, progress)
@@ -1070,8 +1084,9 @@ class Raft:
         if progress is None:
             return
         progress.recent_active = True
-        # Pause appends if the peer asks for it. Unlike in etcd, a peer may decline appends until
-        # its next heartbeat response.
+        # Pause sending log entries if the follower has set `reject` in its heartbeat response. This
+        # extension of etcd's Raft lets a follower decline entries until its next heartbeat
+        # response.
         progress.is_paused_by_flow = message.reject
         if progress.match < self.log.last_index() or progress.state is ProgressState.PROBE:
             self.send_append(message.from_)
@@ -1093,8 +1108,9 @@ class Raft:
             message.from_,
             progress,
         )
-        # If the snapshot arrived, wait for its acknowledgement before the next append. If it did
-        # not, wait for a heartbeat before trying again.
+        # Send this follower no log entries yet. If the snapshot was delivered, wait until the
+        # follower acknowledges it; if delivery failed, wait for its next heartbeat response before
+        # retrying.
         progress.is_paused_by_flow = True
 
     def _handle_unreachable_peer(self, message: Message) -> None:
@@ -1171,7 +1187,8 @@ class Raft:
         self.logger.info(
             "%x [term %d] starts to transfer leadership to %x", self.id, self.term, transferee
         )
-        # The transfer has one election timeout to succeed.
+        # Restart the election timer, so that the Raft leadership transfer has one full election
+        # timeout before it is abandoned.
         self.election_elapsed = 0
         self.lead_transferee = transferee
         if progress.match == self.log.last_index():
@@ -1187,8 +1204,8 @@ class Raft:
 
     @property
     def _has_committed_in_term(self) -> bool:
-        # Until the leader has committed in its term, its commit index may be lower than what
-        # earlier leaders acknowledged.
+        # Until a new Raft leader has committed an entry of its own term, its commit index may be
+        # behind that of earlier leaders, so it must not answer linearizable reads.
         return self.log.term_or_zero(self.log.committed) == self.term
 
     def _handle_read_index_request(self, message: Message) -> None:
@@ -1209,8 +1226,9 @@ class Raft:
 
     def _start_read(self, message: Message) -> None:
         read = PendingRead(message.from_ or self.id, message.context, self.log.committed)
-        # Compare the set of voters with this node's id instead of counting them, because the only
-        # voter may be another node.
+        # A leader that is the only Raft voter needs no confirmation for a read. Compare ids instead
+        # of counting voters, because a leader that was just removed may leave another node as the
+        # only voter.
         alone = self.configuration.voters.ids == {self.id}
         if alone or self.config.read_only_option is ReadOnlyOption.LEASE_BASED:
             self._answer_read(read)
@@ -1244,8 +1262,8 @@ class Raft:
             )
 
     def _record_applied_index(self, index: int, size: int) -> None:
-        # Never lower the applied index, because a snapshot may have replaced the entries that were
-        # being applied.
+        # Never lower the applied Raft log index. A snapshot may have advanced it while these older
+        # entries were still being applied.
         index = max(index, self.log.applied)
         self.log.applied_to(index, size)
         if (
@@ -1296,10 +1314,10 @@ class Raft:
     def switch_to_configuration(
         self, configuration: confchange.Configuration, progress: dict[int, Progress]
     ) -> ConfState:
-        """Make a new set of voters and learners the current membership.
+        """Make a new set of voters and learners the current Raft membership.
 
-        A leader also commits any entries that the new majority has, contacts new members, and may
-        step down if it was removed.
+        A leader also commits any log entries that the new majority has stored, sends entries to new
+        members, and may step down if it is no longer a voter.
         """
         self.configuration = configuration
         self.progress = progress
@@ -1308,8 +1326,8 @@ class Raft:
         own = progress.get(self.id)
         self.is_learner = own is not None and own.is_learner
         if (own is None or self.is_learner) and self.role is Role.LEADER:
-            # According to the paper, a removed leader leads until the change is committed, which it
-            # is by now. Without stepping down, it would remain the nominal leader until another
+            # This Raft leader is no longer a voter, and that change is committed, so it may step
+            # down as the Raft paper prescribes. Otherwise it remains leader in name until another
             # member is elected.
             if self.config.step_down_on_removal:
                 self.become_follower(self.term, NONE)
@@ -1333,10 +1351,11 @@ class Raft:
         return conf_state
 
     def _make_handlers(self) -> dict[Role, dict[MessageType, _MessageHandler]]:
-        """Build the table of each role's handlers for messages of the current term.
+        """Build the table that maps each Raft role and message type to the method that handles such
+        a message in the current term.
 
-        Missing types are ignored: a leader does not follow appends, and a candidate does not answer
-        reads.
+        A message without a handler is ignored, for example an append message at a leader or a read
+        request at a candidate.
         """
         follow: dict[MessageType, _MessageHandler] = {
             MessageType.APP: self._handle_leader_append,

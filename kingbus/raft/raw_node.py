@@ -1,21 +1,21 @@
-"""The core's interface: what a host calls, and the Ready that it gets.
+"""Defines `RawNode`, the interface through which an application drives the Raft state machine.
 
-The host's loop, with asynchronous storage writes:
+The application calls `tick()` at a steady pace, `step()` for every message from another node, and
+`propose()` and the other methods as needed. While `has_ready()` is true, it calls `ready()` and
+sends the returned messages.
 
-1. Call `tick()` at a steady pace, `step()` for every message from peers, and `propose()` and the
-   others as needed.
-2. While `has_ready()`: take `ready()`. Send its messages; those to APPEND_THREAD and APPLY_THREAD
-   go to the host's two storage tasks, which process them strictly in order. The append task
-   installs the snapshot, appends the entries (which replace everything from their first index on)
-   and saves the hard state. Once all that is durable, it passes the message's responses on: to
-   `step()` those for this node, to the peers the others. The apply task applies the entries, calls
-   `apply_conf_change()` for every configuration change among them, and then steps the responses.
+With asynchronous storage writes, messages to APPEND_THREAD and APPLY_THREAD go to the application's
+two storage tasks, which process them strictly in order. The append task installs the snapshot,
+appends the entries (replacing everything from their first index on), and saves the term, vote and
+commit index. Once these are durable, it delivers the message's responses, to `step()` or to other
+nodes. The apply task applies the entries, calls `apply_conf_change()` for each membership change
+among them, and passes the responses to `step()`.
 
-With synchronous writes there are no such messages: save the snapshot, entries and hard state, then
-send the messages, then apply the committed entries, then call `advance()`.
+With synchronous writes, the application saves the snapshot, entries and state, sends the messages,
+applies the committed entries, and then calls `advance()`.
 
-`step()` may refuse this node's response to itself with StepPeerNotFoundError, if the node has been
-removed in the meantime; ignore that.
+If this node has been removed from the cluster, `step()` may refuse the node's response to itself
+with StepPeerNotFoundError, which can be ignored.
 """
 
 from collections.abc import Sequence
@@ -56,8 +56,9 @@ _EMPTY_PROGRESS_MAP: dict[int, ProgressStatus] = {}
 
 
 class RawNode:
-    """The interface to one Raft state machine, which has no threads, clocks or I/O of its own. The
-    module's docstring describes the order of calls.
+    """The interface to one node's Raft state machine, which has no threads, clocks or I/O of its
+    own. The caller feeds in ticks, messages and proposals, and fetches from `ready()` the data to
+    write, send and apply.
     """
 
     def __init__(self, config: RaftConfig) -> None:
@@ -67,22 +68,24 @@ class RawNode:
         self._previous_hard_state = self._raft.hard_state
         self._steps_on_advance: list[Message] = []
         self.steady = SteadyCore(self._raft)
-        """The fast path that replicates one entry at a time while leader and membership stay the
-        same; see the module `steady`.
+        """A faster alternative to `step` and `ready` for the usual case in which one Raft log entry
+        is replicated while the leader and the membership stay the same.
         """
 
     def bootstrap(self, peers: Sequence[tuple[int, bytes]]) -> None:
-        """Start an empty log with these members (id, context), by committed AddNode entries.
+        """Initialize a new cluster's empty Raft log with one committed entry for each initial
+        voter. `peers` has each voter's node id and the application data to store in its entry.
 
-        Every initial member does this with the same peers. Raises RaftError if the log has entries.
+        Every initial member must call this with the same `peers`. Raises RaftError if the log
+        already has entries.
         """
         raft = self._raft
         if not peers:
             raise RaftError("must provide at least one peer to bootstrap")
         if raft.log.last_index() != 0:
             raise RaftError("can't bootstrap a nonempty log")
-        # Reset the last reported term, vote and commit index, so that the first `Ready` makes the
-        # caller write them to disk.
+        # Forget the Raft term, vote and commit index that were last handed to the caller, so that
+        # the first call of `ready()` asks the caller to write them to disk.
         self._previous_hard_state = HardState()
         raft.become_follower(1, NONE)
         changes = [
@@ -95,13 +98,15 @@ class RawNode:
             ]
         )
         raft.log.commit_to(len(changes))
-        # Apply the initial membership at once, so that the first election need not wait for the
-        # caller. The caller applies these changes again later, without further effect.
+        # Put the initial Raft voters into effect now, so that the first election can start before
+        # the caller has applied their log entries. Applying those entries later changes nothing.
         for change in changes:
             raft.apply_conf_change(change.as_v2(), 0)
 
     def tick(self) -> None:
-        """Advance the node's logical clock by one tick."""
+        """Advance Raft's election and heartbeat timers by one tick, and allow a failed read of
+        committed log entries to be retried.
+        """
         self._raft.log.is_unreadable = False
         self._raft.tick()
 
@@ -153,9 +158,10 @@ class RawNode:
         return self._raft.log.last_index() if leads else 0
 
     def apply_conf_change(self, change: ConfChange | ConfChangeV2, *, index: int = 0) -> ConfState:
-        """Make a committed change active; returns the new configuration.
+        """Put a committed Raft membership change into effect, and return the new voters and
+        learners.
 
-        `index` is that of the change's entry: a change that the present configuration already
+        `index` is the log index of the change; a change that the current membership already
         includes is ignored. Raises ConfChangeError if the change cannot be applied, which is
         possible only if it was proposed without validation.
         """
@@ -168,7 +174,9 @@ class RawNode:
         self._raft.step(Message(MessageType.TRANSFER_LEADER, from_=transferee))
 
     def forget_leader(self) -> None:
-        """Make a follower forget its leader, so that it may vote immediately."""
+        """Make a Raft follower forget its leader, so that it can vote for a candidate immediately
+        instead of waiting for the election timeout.
+        """
         self._raft.step(Message(MessageType.FORGET_LEADER))
 
     def read_index(self, context: bytes) -> None:
@@ -181,18 +189,20 @@ class RawNode:
         self._raft.step(Message(MessageType.READ_INDEX, context=context))
 
     def report_unreachable(self, peer: int) -> None:
-        """Report that the last message to the peer could not be sent."""
+        """Tell the Raft leader that a message to the node `peer` could not be sent, so that the
+        leader stops streaming log entries to that node until it answers.
+        """
         self._raft.step(Message(MessageType.UNREACHABLE, from_=peer))
 
     def report_snapshot(self, peer: int, ok: bool) -> None:
-        """Report whether a snapshot arrived at the peer. The host must call this for every snapshot
-        that it sends.
+        """Tell the Raft leader whether a snapshot was delivered to the node `peer`. Call this for
+        every snapshot sent, because replication to that node is paused in the meantime.
         """
         self._raft.step(Message(MessageType.SNAP_STATUS, from_=peer, reject=not ok))
 
     def has_ready(self) -> bool:
-        """Return whether Raft has anything for the caller to write, send or apply, which `ready()`
-        would return.
+        """Return whether `ready()` would return any work for the caller: Raft state or log entries
+        to write, messages to send, or committed entries to apply.
         """
         raft = self._raft
         unstable = raft.log.unstable
@@ -224,8 +234,8 @@ class RawNode:
         return raft.hard_state
 
     def ready(self) -> Ready:
-        """Return everything that the caller must now write, send and apply. Raft considers that
-        work in progress from then on.
+        """Return the Raft state and log entries that the caller must now write, the messages to
+        send, and the committed entries to apply. Later calls do not return the same work again.
         """
         raft, log = self._raft, self._raft.log
         assert not self._steps_on_advance, "two Readys without advance() between them"
@@ -279,8 +289,9 @@ class RawNode:
 
     def _add_storage_messages(self, ready: Ready) -> None:
         raft = self._raft
-        # Queue a write to storage if anything has changed. A change of only the commit index needs
-        # no sync of its own.
+        # Ask the storage task for a write if there are new log entries, a snapshot, a changed term,
+        # vote or commit index, or messages that must wait for earlier writes. A new commit index
+        # alone needs no fsync.
         if (
             ready.entries
             or ready.hard_state is not None
@@ -342,8 +353,8 @@ class RawNode:
         )
 
     def advance(self) -> None:
-        """Report that the caller has written, sent and applied everything in the last `Ready`. Use
-        this only with synchronous storage writes.
+        """Tell Raft that the caller has finished the writes, messages and committed entries from
+        the last call of `ready()`. Use this only with synchronous storage writes.
         """
         assert not self._async, "advance() is not for asynchronous storage writes"
         steps, self._steps_on_advance = self._steps_on_advance, []
@@ -351,7 +362,9 @@ class RawNode:
             self._raft.step(message)
 
     def status(self) -> Status:
-        """Return a copy of the node's complete status."""
+        """Return a copy of this node's Raft status, including the membership and, on the leader,
+        the replication progress of each member.
+        """
         raft = self._raft
         basic = self.basic_status()
         progress = _EMPTY_PROGRESS_MAP
@@ -371,7 +384,9 @@ class RawNode:
         )
 
     def basic_status(self) -> BasicStatus:
-        """Return the part of the node's status that is cheap to compute."""
+        """Return this node's Raft role, leader, term and log indexes. This is cheaper than
+        `status`, which adds the membership and each member's replication progress.
+        """
         raft = self._raft
         return BasicStatus(
             id=raft.id,
@@ -385,16 +400,15 @@ class RawNode:
         )
 
     def progress(self, peer: int) -> ProgressStatus | None:
-        """Return a peer's replication progress, or None if the peer is not in the configuration.
-
-        The progress is only meaningful while this node leads.
+        """Return how far the Raft log is replicated to the node `peer`, or None if that node is not
+        a member. The result is meaningful only while this node is the leader.
         """
         progress = self._raft.progress.get(peer)
         return None if progress is None else _progress_status(progress)
 
     @property
     def id(self) -> int:
-        """The id of this node."""
+        """This node's id in the Raft cluster."""
         return self._raft.id
 
     @property
@@ -433,27 +447,29 @@ class RawNode:
 
     @property
     def last_index(self) -> int:
-        """The highest index in the log, whether durable or not."""
+        """The index of the last Raft log entry, including entries that are not yet on disk."""
         return self._raft.log.last_index()
 
     @property
     def uncommitted_size(self) -> int:
-        """Payload bytes that this leader has proposed and not yet seen applied."""
+        """The total data bytes of the Raft log entries that this leader has proposed and that are
+        not yet applied.
+        """
         return self._raft.uncommitted_size
 
     @property
     def may_have_pending_change(self) -> bool:
-        """Whether this leader would replace a configuration change proposed now with an empty
-        entry.
-
-        That is the case while an earlier change, by this leader or a previous leader, may still be
-        unapplied.
+        """Whether an earlier Raft membership change, by this or a previous leader, may still be
+        unapplied. While this is true, the leader appends an empty entry in place of any newly
+        proposed membership change.
         """
         return self._raft.pending_conf_index > self._raft.log.applied
 
     @property
     def lead_transferee(self) -> int:
-        """The member to which this leader is transferring leadership, 0 for none."""
+        """The id of the node to which this Raft leader is handing over the leadership, or 0 if no
+        transfer is in progress.
+        """
         return self._raft.lead_transferee
 
     @property
@@ -463,7 +479,7 @@ class RawNode:
 
     @property
     def conf_index(self) -> int:
-        """The log index of the change that produced the current configuration."""
+        """The index of the Raft log entry that produced the current set of voters and learners."""
         return self._raft.conf_index
 
 

@@ -1,8 +1,10 @@
-"""Read-index requests that wait until the leader has confirmed that it still leads.
+"""Holds linearizable read requests (ReadIndex) until a majority has confirmed that this node is
+still the Raft leader.
 
-Requests are numbered. Every heartbeat carries the number of the newest one, and its answer
-acknowledges all up to that number, so many reads share one round (Raft thesis, section 6.4). The
-numbers start again in every term: answers of an older term never reach this module.
+The requests are numbered. Each heartbeat carries the newest request's number, and a response
+confirms all requests up to that number, so many reads share one round of heartbeats (Raft thesis,
+section 6.4). Numbering restarts in every term, which is safe because responses from older terms
+never reach this module.
 """
 
 from collections.abc import Callable
@@ -10,8 +12,8 @@ from dataclasses import dataclass
 
 CONTEXT_SIZE = 8
 PENDING_MAX = 1 << 16
-"""At most this many linearizable read requests may wait for the leader to confirm its leadership.
-No node has that many clients.
+"""The maximum number of linearizable read requests that may wait for the Raft leader to confirm its
+leadership. Further requests are dropped, but no node has enough clients to reach this limit.
 """
 
 
@@ -28,8 +30,8 @@ class PendingRead:
 
 
 class ReadOnly:
-    """Queues linearizable read requests until a majority has confirmed, by answering a heartbeat,
-    that this node still leads.
+    """Queues linearizable read requests until a majority of voters has confirmed, by answering a
+    heartbeat, that this node is still the Raft leader.
     """
 
     __slots__ = ("_acknowledged", "_pending", "_released")
@@ -51,19 +53,22 @@ class ReadOnly:
 
     @property
     def last_sequence(self) -> int:
-        """The sequence number of the newest linearizable read request."""
+        """The sequence number of the newest linearizable read request. The Raft leader numbers
+        these requests from 1 in each term.
+        """
         return self._released + len(self._pending)
 
     @property
     def heartbeat_context(self) -> bytes:
-        """The bytes to send with a heartbeat, so that the responses confirm the leadership for all
-        waiting read requests.
+        """The newest waiting read request's number, encoded for the Raft leader's next heartbeat,
+        or empty bytes if no read is waiting. Followers echo these bytes, which confirms the
+        leadership for all reads up to that number.
         """
         return self.last_sequence.to_bytes(CONTEXT_SIZE, "little") if self._pending else b""
 
     def add(self, read: PendingRead) -> None:
-        """Queue a linearizable read request. The caller must send the heartbeats that confirm the
-        leadership.
+        """Queue a linearizable read request until a majority confirms that this node is still the
+        Raft leader. The caller must send the heartbeats that obtain this confirmation.
         """
         assert not self.is_full, "too many waiting reads"
         self._pending.append(read)
@@ -80,7 +85,9 @@ class ReadOnly:
             self._acknowledged[peer] = sequence
 
     def acknowledged(self, peer: int) -> int | None:
-        """Return the number of the newest read request that the peer has acknowledged, or None."""
+        """Return the number of the newest linearizable read request for which the node `peer` has
+        confirmed this node's Raft leadership, or None if it has confirmed none.
+        """
         return self._acknowledged.get(peer)
 
     def release(

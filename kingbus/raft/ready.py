@@ -1,10 +1,11 @@
-"""What the host must do after a step: `Ready`, and the volatile state that it reports.
+"""Defines `Ready`, the work that the Raft state machine hands to the calling code, and the state
+types in it.
 
-The host takes a Ready with `RawNode.ready()` and works through its fields in order: install the
-snapshot, write entries and hard state durably, then send the messages, then apply the committed
-entries. With synchronous storage writes it then calls `RawNode.advance()`. With asynchronous ones
-all storage work is in `messages` as MsgStorageAppend and MsgStorageApply, whose responses are the
-messages that must wait for it.
+The caller gets a `Ready` from `RawNode.ready()`, and in this order installs the snapshot, writes
+the log entries and the term, vote and commit index to disk, sends the messages, and applies the
+committed entries. With synchronous storage writes it then calls `RawNode.advance()`. With
+asynchronous writes, the storage work arrives in `messages` as MsgStorageAppend and MsgStorageApply,
+each carrying the responses to deliver once that work is done.
 """
 
 from dataclasses import dataclass, field
@@ -49,8 +50,9 @@ class ReadState:
 
 @dataclass(slots=True)
 class Ready:
-    """The entries and state that the caller of Raft must now write, the messages to send, and the
-    entries to apply. An empty field means no change.
+    """One batch of work that the Raft state machine hands to its caller: state and log entries to
+    write to disk, messages to send, and committed entries to apply. An empty field means nothing to
+    do.
     """
 
     soft_state: SoftState | None = None

@@ -1,4 +1,4 @@
-"""The status of a node, for people and monitoring."""
+"""Defines read-only views of a Raft node's state, for status commands and monitoring."""
 
 from dataclasses import dataclass
 
@@ -8,7 +8,9 @@ from kingbus.raft.types import ConfState, HardState
 
 @dataclass(frozen=True, slots=True)
 class ProgressStatus:
-    """The progress of one peer, as the leader sees it."""
+    """A read-only view of how far the Raft leader has replicated its log to one member. `match` is
+    the highest index that the member has acknowledged, and `next` is the next index to send.
+    """
 
     match: int
     next: int
@@ -26,8 +28,8 @@ class ProgressStatus:
 
 @dataclass(frozen=True, slots=True)
 class BasicStatus:
-    """The part of a Raft node's status that is cheap to compute, because it does not grow with the
-    number of members.
+    """A Raft node's role, leader, term and log indexes. Unlike `Status`, this has no per-member
+    data, so it is cheap to compute.
     """
 
     id: int

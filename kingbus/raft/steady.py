@@ -28,8 +28,8 @@ from kingbus.raft.ready import Role
 from kingbus.raft.types import APPEND_THREAD, Entry, EntryType, HardState, Message, MessageType
 
 UNAPPLIED_MAX: Final = 8
-"""If this many or more committed entries wait behind the next one, they are applied together
-through the general Raft path instead of one by one.
+"""If at least this many committed Raft log entries are waiting after the next entry to apply, they
+are all applied as a batch through `RawNode.ready` instead of one by one.
 """
 
 _LEADER_ROLE: Final = Role.LEADER
@@ -50,9 +50,9 @@ class SteadyCore:
         self._raft = raft
         self.log = raft.log
         self._unstable = raft.log.unstable
-        # The two newest entries are cached, because reading them from storage would cost more than
-        # the rest of this path. An entry of the current term is never replaced, so they stay valid
-        # for the term.
+        # Cache the two newest Raft log entries, because reading them back from storage to apply
+        # them would be the slowest step of this fast path. The cache stays valid because an entry
+        # is never replaced within its term.
         self._newest = self._before = _PLACEHOLDER_ENTRY
         # The latest term in which this leader is known to have committed an entry. Raft allows
         # committing by a count of acknowledgements only after such an entry, and caching the term
@@ -66,15 +66,16 @@ class SteadyCore:
         # peer with this id.
         self._acknowledger = 0
         self.has_messages = False
-        """Whether the last call has queued Raft messages that the caller must fetch with
-        `RawNode.ready`.
+        """Whether the last method call on this object has queued Raft messages, for example for a
+        lagging follower, that the caller must fetch with `RawNode.ready`.
         """
 
     def propose(self, data: bytes, checksum: int) -> tuple[Entry, list[Message]] | None:
-        """Append an entry to the leader's log on the fast path, and return it with the messages to
-        send to peers before writing it.
+        """On the Raft leader, append `data` as a log entry, and return the entry together with the
+        messages to send to the followers before the local disk write.
 
-        Returns None, with nothing changed, if the caller must use `RawNode.propose` instead.
+        Return None, with nothing changed, if this fast path does not apply, for example because an
+        earlier entry is uncommitted. The caller must then use `RawNode.propose`.
         """
         raft, unstable = self._raft, self._unstable
         term, index, commit = raft.term, unstable.offset, self.log.committed
@@ -161,11 +162,15 @@ class SteadyCore:
         return True
 
     def is_writing(self) -> bool:
-        """Return whether this node is a follower with entries that are not yet durable."""
+        """Return whether this node is a Raft follower that has received log entries which are not
+        yet written to disk.
+        """
         return bool(self._unstable.entries) and self._raft.role is _FOLLOWER_ROLE
 
     def is_from_leader(self, message: Message) -> bool:
-        """Return whether the message comes from the current leader in the current term."""
+        """Return whether a Raft message was sent by this node's current leader in the current
+        term.
+        """
         return message.term == self._raft.term and message.from_ == self._raft.leader_id
 
     def answer(self) -> Message | None:
@@ -181,8 +186,8 @@ class SteadyCore:
         )
 
     def hard_state(self) -> HardState:
-        """Return the Raft term, vote and commit index that must be written to disk together with
-        the newest entry.
+        """Return the Raft term, vote and commit index, which the caller must write to disk together
+        with the log entry that it has just proposed or received.
         """
         raft = self._raft
         return HardState(raft.term, raft.vote, self.log.committed)
@@ -213,11 +218,11 @@ class SteadyCore:
         return None
 
     def is_unchanged(self) -> bool:
-        """Return whether the term, the leader and the log stayed the same while the newest entry
-        was written to disk.
+        """Return whether the Raft term, leader and log stayed the same while the newest log entry
+        was being written to disk.
 
-        If so, the caller may finish the write with `written`; otherwise it must use the responses
-        from `late`.
+        If so, the caller may report the finished write by calling `written`. Otherwise it must
+        process the messages that `late` returns.
         """
         raft, unstable, entry = self._raft, self._unstable, self._newest
         return (
@@ -229,10 +234,11 @@ class SteadyCore:
         )
 
     def late(self) -> list[Message]:
-        """Return the Raft messages that report that the newest entry is on disk.
+        """Return the ordinary Raft messages that acknowledge the disk write of the newest log
+        entry.
 
-        The caller processes these instead of calling `written` if the Raft state may have changed
-        during a slow write.
+        The caller processes these messages instead of calling the shortcut `written` if the write
+        was so slow that the term or the leader may have changed meanwhile.
         """
         raft, entry = self._raft, self._newest
         term, index = entry.term, entry.index
@@ -261,8 +267,9 @@ class SteadyCore:
         ):
             return False
         if self._committed_in != raft.term:
-            # Until the leader has committed in its term, a majority is not enough to commit an
-            # entry (paper, 5.4.2), and reads wait.
+            # Do not use the fast path until this Raft leader has committed an entry of its own
+            # term. Before that, a majority alone does not commit an entry (Raft paper, 5.4.2), and
+            # read requests may be waiting.
             if log.term_or_zero(log.committed) != raft.term:
                 return False
             self._committed_in = raft.term
@@ -274,7 +281,8 @@ class SteadyCore:
             or index >= progress.next
         ):
             return False
-        # The peer has only answered an empty append, so just note that it is alive.
+        # The follower acknowledges no new log entry, as after a message that only carried the
+        # commit index, so just record that the follower is alive.
         if index <= progress.match:
             progress.recent_active, self._acknowledger = True, raft.id
             return True
@@ -367,10 +375,11 @@ class SteadyCore:
         return Message(_APPEND_MESSAGE_TYPE, message.from_, raft.id, term, term, last, [], commit)
 
     def next_to_apply(self) -> Entry | bool:
-        """Return the next committed entry if it can be applied on the fast path.
+        """Return the next committed Raft log entry if the caller can apply it on its own, without
+        `RawNode.ready`.
 
-        Returns True if the caller must fetch the entries with `RawNode.ready` instead, and False if
-        there is nothing to apply.
+        Return True if the caller must fetch the committed entries with `RawNode.ready` instead, for
+        example because many are waiting, and False if there is nothing to apply.
         """
         log, term = self.log, self._raft.term
         index = log.applying + 1

@@ -1,8 +1,9 @@
-"""The stable log as the core reads it, and an implementation in memory.
+"""Defines `Storage`, the interface through which the Raft state machine reads the log on disk, and
+an in-memory implementation.
 
-The core only reads through `Storage`; a Ready says what has to be written. The core calls it during
-its own steps, so calls must not block for long. It asks for entries that a slow follower needs, or
-that have to be applied.
+The state machine never writes; `RawNode.ready` tells the calling code what to write. Reads happen
+while a message is processed, so they must not block for long. They fetch entries that a slow
+follower needs or that must be applied.
 """
 
 from typing import Protocol
@@ -26,7 +27,9 @@ __all__ = [
 
 
 class Storage(Protocol):
-    """The read-only interface through which the Raft core accesses the stable log."""
+    """The read-only interface through which the Raft state machine gets the log entries, snapshot
+    and state that are saved on disk.
+    """
 
     def initial_state(self) -> tuple[HardState, ConfState]:
         """Return the Raft state with which the node starts: its saved term, vote and commit index,
@@ -35,32 +38,39 @@ class Storage(Protocol):
         ...
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """Return entries `lo` to `hi` - 1, up to `max_size` bytes of `entry_size`, but at least one
-        entry.
+        """Return the Raft log entries with indexes `lo` to `hi` - 1, cut off at `max_size` bytes as
+        measured by `entry_size`. The first entry is returned even if it is larger.
 
         Raises CompactedError if `lo` is below the first index, UnavailableError if `hi` - 1 is
-        above the last index, and UnreadableError.
+        above the last index, and UnreadableError if the entries cannot be read now.
         """
         ...
 
     def term(self, index: int) -> int:
-        """Return the term of an entry, or of the entry just before the first.
+        """Return the term of the Raft log entry at `index`. The term of the last compacted entry,
+        at `first_index()` - 1, must also be available.
 
-        Raises CompactedError for a lower index, and UnavailableError for an index above the last.
+        Raises CompactedError for a lower index, and UnavailableError for an index above the last
+        entry.
         """
         ...
 
     def first_index(self) -> int:
-        """Return the index of the first stored entry, or of the next entry if the log is empty."""
+        """Return the index of the oldest stored Raft log entry. If the log is empty, return the
+        index that the next entry will get.
+        """
         ...
 
     def last_index(self) -> int:
-        """Return the index of the last entry, or `first_index()` - 1 if the log is empty."""
+        """Return the index of the newest stored Raft log entry, or `first_index()` - 1 if the log
+        is empty.
+        """
         ...
 
     def snapshot(self) -> Snapshot:
-        """Return the newest snapshot. Raises SnapshotTemporarilyUnavailableError if there is none
-        yet.
+        """Return the newest Raft snapshot, which the leader sends to a follower that needs
+        compacted log entries. Raises SnapshotTemporarilyUnavailableError if no snapshot is
+        available yet.
         """
         ...
 
@@ -73,8 +83,8 @@ class MemoryStorage:
     def __init__(self) -> None:
         self._hard_state = HardState()
         self._snapshot = Snapshot()
-        # The first element is a placeholder that holds only the term and index of the entry before
-        # the log's first entry.
+        # The first list element is a placeholder with the term and index of the last compacted Raft
+        # log entry, which Raft still needs for matching logs.
         self._entries = [Entry(0, 0)]
 
     def initial_state(self) -> tuple[HardState, ConfState]:
@@ -110,7 +120,9 @@ class MemoryStorage:
         return self._snapshot
 
     def append(self, entries: list[Entry]) -> None:
-        """Append entries, which replace everything from their first index on."""
+        """Append entries to the in-memory Raft log. Stored entries at or after the first new
+        entry's index are discarded.
+        """
         first = self.first_index()
         entries = [entry for entry in entries if entry.index >= first]
         if not entries:
@@ -123,8 +135,8 @@ class MemoryStorage:
         self._entries += entries
 
     def compact(self, index: int) -> None:
-        """Drop the entries up to and including `index`. Raises CompactedError if they are already
-        dropped.
+        """Drop the Raft log entries up to and including `index` from memory. Raises CompactedError
+        if they are already dropped.
         """
         offset = self._entries[0].index
         if index <= offset:
@@ -136,9 +148,10 @@ class MemoryStorage:
     def create_snapshot(
         self, index: int, conf_state: ConfState | None = None, data: bytes = b""
     ) -> Snapshot:
-        """Store and return a snapshot at an index of the log.
+        """Store and return a Raft snapshot that covers the log up to `index`, with the application
+        state `data`.
 
-        Raises SnapshotOutOfDateError if the stored one is not older.
+        Raises SnapshotOutOfDateError if the stored snapshot already covers that index.
         """
         if index <= self._snapshot.index:
             raise SnapshotOutOfDateError

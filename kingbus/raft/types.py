@@ -1,11 +1,11 @@
-"""The values that go in and out of the Raft core: entries, messages, hard state, configurations.
+"""Defines Raft's data types: log entries, messages, persistent state, snapshots and membership
+changes.
 
-The numbers and the encoding of configuration changes follow etcd's raft.proto, so that entries have
-the same size as etcd's, and with them every limit in bytes. Nothing here knows how messages are
-sent or entries stored.
+Enum values and the encoding of membership changes follow etcd's raft.proto, so that entry sizes and
+byte limits equal etcd's. This module does not know how messages are sent or entries are stored.
 
-Entries and messages are built on the hot path and are therefore not frozen; they must not be
-changed after they were passed on. Payloads are passed by reference and never copied.
+Entries and messages are not frozen dataclasses, for speed, but must not be changed once they are
+passed on. Their data is never copied.
 """
 
 from collections.abc import Iterable, Sequence
@@ -24,16 +24,20 @@ APPEND_THREAD = 2**64 - 1
 messages are addressed to it.
 """
 APPLY_THREAD = 2**64 - 2
-"""The pseudo node id of the local task that applies committed entries. MsgStorageApply messages are
-addressed to it.
+"""The pseudo node id of the local task that applies committed Raft log entries. MsgStorageApply
+messages are addressed to this id.
 """
 STORAGE_THREADS = frozenset((APPEND_THREAD, APPLY_THREAD))
 NO_LIMIT = 2**64 - 1
-"""A size limit that is never reached."""
+"""The value for a Raft limit on bytes or entries that means "unlimited": the largest 64-bit
+number.
+"""
 
 
 class EntryType(IntEnum):
-    """The kind of data in a log entry: a normal command or a configuration change."""
+    """The kind of data in a Raft log entry: an application command, or a membership change in one
+    of two formats.
+    """
 
     NORMAL = 0
     CONF_CHANGE = 1
@@ -97,7 +101,9 @@ LOCAL_MESSAGES = frozenset(
         MessageType.STORAGE_APPLY_RESP,
     )
 )
-"""The message types that never come from another node."""
+"""The Raft message types that are internal to one node, such as timer events and storage requests.
+They are refused if they arrive from another node.
+"""
 
 RESPONSE_MESSAGES = frozenset(
     (
@@ -134,8 +140,8 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """The term, vote and commit index, which must be durable before any message that depends on
-    them is sent.
+    """A node's persistent Raft state: its term, its vote and its commit index. The state must be on
+    disk before any message that depends on it is sent.
     """
 
     term: int = 0
@@ -144,18 +150,19 @@ class HardState:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the term, the vote and the commit index are all zero, so that there is nothing to
-        save.
+        """Whether the Raft term, vote and commit index are all zero, which means that there is no
+        state to save.
         """
         return self.term == 0 and self.vote == NONE and self.commit == 0
 
 
 @dataclass(frozen=True, slots=True)
 class ConfState:
-    """A configuration as stored in a snapshot: sorted tuples of member ids.
+    """A Raft cluster's membership as stored on disk and in snapshots, as sorted tuples of node ids.
 
-    `voters_outgoing` is non-empty only in a joint configuration; `learners_next` are the voters of
-    the outgoing half that become learners when it is left.
+    During a joint consensus membership change, `voters_outgoing` has the old voters, and
+    `learners_next` has the old voters that become learners when the change completes. Otherwise
+    both are empty.
     """
 
     voters: tuple[int, ...] = ()
@@ -194,21 +201,24 @@ class Snapshot:
 
     @property
     def is_empty(self) -> bool:
-        """Whether this is the placeholder snapshot of a log that has no snapshot."""
+        """Whether this object stands for "no Raft snapshot", which is marked by log index 0."""
         return self.index == 0
 
 
 @dataclass(slots=True)
 class Message:
-    """One message, to a peer, to the node itself or to one of its two storage tasks.
-
-    Which fields mean something depends on the type:
-    PROP: entries. APP: index and log_term of the entry before, entries, commit.
-    APP_RESP: index; with reject: reject_hint and log_term. VOTE, PRE_VOTE: index and log_term of
-    the last entry, context. HEARTBEAT: commit, context. SNAP: snapshot. READ_INDEX(_RESP): context,
-    index. STORAGE_APPEND: entries, snapshot, and the hard state in term, vote and commit (all 0:
-    unchanged), responses to be stepped or sent once that is durable. STORAGE_APPLY: entries,
-    responses to be stepped once they are applied.
+    """A Raft message to another node, to this node itself, or to the local task that writes or
+    applies log entries. The meaningful fields depend on `type`:
+    * PROP: `entries`.
+    * APP: `entries`, `commit`, and the `index` and `log_term` of the preceding entry.
+    * APP_RESP: `index`, and for a rejection also `reject_hint` and `log_term`.
+    * VOTE, PRE_VOTE: `context`, and the `index` and `log_term` of the candidate's last entry.
+    * HEARTBEAT: `commit` and `context`.
+    * SNAP: `snapshot`.
+    * READ_INDEX, READ_INDEX_RESP: `context` and `index`.
+    * STORAGE_APPEND: the `entries`, `snapshot`, `term`, `vote` and `commit` to write (the last
+      three are 0 if unchanged), and the `responses` to deliver after the write.
+    * STORAGE_APPLY: the `entries` to apply, and the `responses` to deliver afterwards.
     """
 
     type: MessageType
@@ -228,7 +238,9 @@ class Message:
 
 
 class ConfChangeType(IntEnum):
-    """The kind of operation that a configuration change performs on one member."""
+    """The operation that a Raft membership change performs on one node: add it as a voter or
+    learner, remove it, or update its application data.
+    """
 
     ADD_NODE = 0
     REMOVE_NODE = 1
@@ -240,8 +252,11 @@ class ConfChangeType(IntEnum):
 
 
 class ConfChangeTransition(IntEnum):
-    """Whether a configuration change uses a joint configuration, and how that configuration is
-    left.
+    """Whether a Raft membership change uses joint consensus, in which both the old and the new
+    voters must agree.
+
+    AUTO uses joint consensus only for several operations, and the other values always do. The
+    leader ends that phase automatically, except with JOINT_EXPLICIT.
     """
 
     AUTO = 0
@@ -258,7 +273,7 @@ def _to_camel_case(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ConfChangeSingle:
-    """One operation of a configuration change."""
+    """One operation of a Raft membership change, such as adding or removing the node `node_id`."""
 
     type: ConfChangeType
     node_id: int
@@ -266,8 +281,9 @@ class ConfChangeSingle:
 
 @dataclass(frozen=True, slots=True)
 class ConfChangeV2:
-    """A configuration change with any number of operations. A change without any leaves a joint
-    configuration.
+    """A Raft membership change with any number of operations, such as adding and removing voters. A
+    change without operations ends a joint consensus phase, in which both the old and the new voters
+    must agree.
     """
 
     transition: ConfChangeTransition = ConfChangeTransition.AUTO
@@ -299,14 +315,14 @@ class ConfChangeV2:
 
     @property
     def auto_leave(self) -> bool:
-        """Whether the leader ends the joint phase of this membership change (in which old and new
-        voters both count) automatically.
+        """Whether the Raft leader itself proposes the end of the joint consensus phase that this
+        membership change begins. Otherwise the application must propose it.
         """
         return self.transition is not ConfChangeTransition.JOINT_EXPLICIT
 
     def encode(self) -> bytes:
-        """Encode the change as protobuf: transition = 1, changes = 2 {type = 1, node_id = 2},
-        context = 3.
+        """Encode this Raft membership change as protobuf, with etcd's field numbers: transition =
+        1, changes = 2 (each with type = 1 and node_id = 2), context = 3.
         """
         out = bytearray()
         if self.transition:
@@ -338,7 +354,9 @@ class ConfChangeV2:
                 case 3, bytes():
                     context = value
                 case _:
-                    pass  # Ignore a field that comes from a newer version or has another wire type.
+                    # Skip a protobuf field that this version does not know, or whose wire type is
+                    # unexpected.
+                    pass
         return cls(transition, tuple(changes), context)
 
 
@@ -356,13 +374,17 @@ class ConfChange:
     entry_type: ClassVar[EntryType] = EntryType.CONF_CHANGE
 
     def as_v2(self) -> ConfChangeV2:
-        """Convert this change to the equivalent `ConfChangeV2`."""
+        """Convert this single-node Raft membership change to `ConfChangeV2`, the newer format that
+        allows several operations.
+        """
         return ConfChangeV2(
             changes=(ConfChangeSingle(self.type, self.node_id),), context=self.context
         )
 
     def encode(self) -> bytes:
-        """Encode the change as protobuf: id = 1, type = 2, node_id = 3, context = 4."""
+        """Encode this Raft membership change as protobuf, with etcd's field numbers: id = 1, type =
+        2, node_id = 3, context = 4.
+        """
         out = bytearray()
         if self.id:
             _put_varint_field(out, 1, self.id)
@@ -395,7 +417,9 @@ class ConfChange:
 
 
 def decode_conf_change(entry: Entry) -> ConfChange | ConfChangeV2:
-    """Decode the change in a CONF_CHANGE or CONF_CHANGE_V2 entry. Raises DecodeError."""
+    """Decode the membership change in a Raft log entry of type CONF_CHANGE or CONF_CHANGE_V2.
+    Raises DecodeError if the entry's data is malformed.
+    """
     if entry.type is EntryType.CONF_CHANGE:
         return ConfChange.decode(entry.data)
     assert entry.type is EntryType.CONF_CHANGE_V2, entry.type
@@ -403,34 +427,36 @@ def decode_conf_change(entry: Entry) -> ConfChange | ConfChangeV2:
 
 
 def entry_size(entry: Entry) -> int:
-    """Return the entry's size in protobuf encoding, which is what the size limits on entries
-    count.
+    """Return the size in bytes that a Raft log entry has in etcd's protobuf encoding. Limits such
+    as `max_size_per_msg` are measured in this size.
     """
     return encoded_size(entry.term, entry.index, entry.type, len(entry.data))
 
 
 def encoded_size(term: int, index: int, entry_type: int, length: int) -> int:
-    """Return the `entry_size` of an entry with `length` bytes of data, without building the
-    entry.
+    """Return the size in bytes of a Raft log entry with `length` bytes of data in etcd's protobuf
+    encoding, without building the entry.
     """
     size = 2 + varint_size(term) + varint_size(index) + (2 if entry_type else 0)
     return size + (1 + varint_size(length) + length if length else 0)
 
 
 def entries_size(entries: Sequence[Entry]) -> int:
-    """Return the total `entry_size` of the entries."""
+    """Return the total size in bytes of these Raft log entries in etcd's protobuf encoding."""
     return sum(map(entry_size, entries))
 
 
 def payloads_size(entries: Sequence[Entry]) -> int:
-    """Return the total length of the entries' data, which the uncommitted and in-flight limits
-    count.
+    """Return the total bytes of data in these Raft log entries, without headers. The leader's
+    limits on uncommitted and unacknowledged data are measured in this size.
     """
     return sum(len(entry.data) for entry in entries)
 
 
 def limit_size(entries: list[Entry], max_size: int) -> list[Entry]:
-    """Return the longest prefix of `entries` within `max_size` bytes, but at least one entry."""
+    """Return as many of the first Raft log `entries` as fit into `max_size` bytes. The first entry
+    is included even if it is larger.
+    """
     size = 0
     for count, entry in enumerate(entries):
         size += entry_size(entry)

@@ -1,11 +1,11 @@
-"""Plans a point-in-time recovery on the relay. Must not know HTTP or the server that is recovered.
-
+"""Plans a point-in-time recovery, which replays the relay's binlog onto a restored backup. This
+package must not depend on HTTP or connect to the restored server.
 | module | contains |
 |---|---|
-| `plan`, `plan_start` | what a recovery needs, and where it starts |
-| `left_out` | sets of transactions that are left out, in requests and messages |
-| `by_hand` | the statements that perform a plan without kingbus |
-| `dependence`, `dependents` | which transactions depend on some that are left out |
-| `changed_rows` | recognizes their rows, also after the columns have changed |
-| `filter_survey` | what stands in the way of recovering only some tables |
+| `plan`, `plan_start` | the transactions that a recovery applies, and where it starts |
+| `left_out` | formatting of the GTID sets that a recovery skips (`--without`) |
+| `by_hand` | the SQL statements that perform a recovery without kingbus |
+| `dependence`, `dependents` | the search for transactions that depend on skipped transactions |
+| `changed_rows` | tracking of the rows that skipped transactions changed |
+| `filter_survey` | the check whether only some tables can be recovered (`--only`) |
 """

@@ -1,4 +1,6 @@
-"""Builds the SQL statements with which an operator can perform a recovery plan by hand."""
+"""Builds the SQL statements with which an operator can perform a point-in-time recovery by hand, by
+making the restored server replicate from the relay up to the chosen transaction.
+"""
 
 from collections.abc import Sequence
 from typing import Final
@@ -27,20 +29,21 @@ def by_hand(
     following: str = "",
     tells_start: bool = False,
 ) -> list[str]:
-    """Return the statements of a complete recovery with an ordinary replication user, in order.
+    """Return the SQL statements with which an operator can replicate a restored server from the
+    GTID set `start` to `end`, using an ordinary replication user.
 
-    `stops` lists the left-out transactions in log order, each preceded by the GTID set executed
-    before it. `following` is the first transaction after the end, if known; it is needed because
-    parallel workers can stop before a transaction but not after one. With `tells_start`, the
-    statements first give the server its backup's GTID set, which it may not know.
+    `stops` lists the transactions to skip in binlog order, each paired with the GTID set executed
+    before it. `following` is the first GTID after `end`, if known; parallel replication workers can
+    stop before a transaction but not after one. With `tells_start`, the statements first set the
+    server's GTID position to `start`, because a restored backup may not have it.
     """
     host, port = (node.host, node.port) if node is not None else (HOST_PLACEHOLDER, 3306)
     attach = dialect.attach(host, port, USER_PLACEHOLDER, PASSWORD_PLACEHOLDER)
     tells_start = tells_start and bool(start)
     if dialect.is_mariadb:
         found = _manual_mariadb_statements(dialect, start, end, stops, attach)
-        # Reset MariaDB's binary log first, because in GTID strict mode the GTIDs from loading a
-        # dump would collide with the GTIDs that follow.
+        # Reset the restored MariaDB server's binary log first. In GTID strict mode, the GTIDs that
+        # it generated while loading the SQL backup would collide with the replicated GTIDs.
         forget = (
             "EXECUTE IMMEDIATE IF(@@GLOBAL.log_bin, "
             f"{quoted(dialect.reset_binary_logs_statement)}, 'DO 0')"
@@ -68,10 +71,10 @@ def by_hand(
 
 
 def _set_purged_statements(dialect: Dialect, start: GtidSet) -> list[str]:
-    """Return the statements that tell a MySQL server that it contains `start`.
+    """Return the SQL statements that add a restored backup's GTID set `start` to the MySQL server's
+    `gtid_purged`, so that the server does not request these transactions again.
 
-    The server would otherwise request these transactions. Before 8.0, `gtid_purged` cannot be
-    extended, so the server's GTID state is reset first.
+    Before MySQL 8.0, `gtid_purged` cannot be extended, so the server's GTID state is reset first.
     """
     if dialect.version < _APPEND_GTID_PURGED_VERSION:
         return [dialect.reset_binary_logs_statement, f"SET GLOBAL gtid_purged={quoted(str(start))}"]

@@ -1,8 +1,9 @@
-"""Recognizes the rows of one table in later events, even after the table's columns have changed.
+"""Tracks the rows changed by transactions that a point-in-time recovery skips, and recognizes these
+rows in later row events, even after an ALTER TABLE.
 
-This module does no I/O. A node does not know column names, so the position of a dropped or moved
-column is unknown. Every arrangement that fits the types is tried, which may recognize too many rows
-but never too few.
+The relay does not know column names, so the position of a dropped or moved column is unknown. Every
+column order that fits the types is tried, which may recognize too many rows but never too few. This
+module does no I/O.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,22 +21,26 @@ from kingbus.statements.alterations import ColumnChange, DdlTableEffects
 
 _COLUMN_ORDERS_MAX: Final = 20_000
 _WIDENABLE_TYPE_GROUPS: Final = ({1, 2, 3, 8, 9, 254}, {4, 5}, {7, 10, 12, 17, 18}, {11, 19})
-"""Groups of fixed-size types that can be widened within the group: integers, floats, dates and
-times.
+"""Groups of binlog column type codes between which an ALTER TABLE can widen a column, as from INT
+to BIGINT. The groups are integers, floats, dates and times.
 """
 _ADDED_COLUMN_INDEX: Final = -1
 
 _ColumnOrder = tuple[int, ...]
-"""A column order, given as the former index of each column."""
+"""A table's column order after an ALTER TABLE: for each column, the index that it had before, or -1
+for an added column.
+"""
 _ComparedColumns = tuple[tuple[int, int | None], ...]
-"""The columns by which two row images are compared, each as its index and the number of bytes to
-compare (None for all).
+"""The columns by which a row from before an ALTER TABLE is compared with a later row. Each column
+is given as its index and the number of leading bytes to compare (None for all).
 """
 
 
 @dataclass(slots=True)
 class MemoryBudget:
-    """The remaining budget of rows and bytes that may be kept in memory, shared by all tables."""
+    """How many more rows and bytes a recovery plan may keep in memory to track the rows that
+    skipped transactions have changed. All tables share one budget.
+    """
 
     rows: int
     bytes: int = 32 << 20
@@ -63,20 +68,23 @@ class _RowsOfOneDefinition:
     column_layout: RowImageLayout
     row_hashes: set[int] = field(default_factory=set)
     events: list[tuple[bytes, Sequence[int]]] | None = field(default_factory=list)
-    """The row events, each with the indexes of its tracked rows. The value is None if keeping the
-    events would exceed the memory limit.
+    """The raw binlog row events that contain the tracked rows, each with the indexes of those rows,
+    kept to hash them again after an ALTER TABLE. None if the events would exceed the memory limit.
     """
     later_column_changes: list[ColumnChange] | None = None
     """The columns that ALTER TABLE statements have added, dropped or modified since these rows were
     written to the binlog, or None if the table has not been altered since.
     """
     is_converted: bool = False
-    """Whether a later CONVERT TO CHARACTER SET may have widened all text columns of the table."""
+    """Whether an ALTER TABLE ... CONVERT TO CHARACTER SET ran after these rows were written, which
+    may have widened all text columns of the table.
+    """
     hashes_by_later_layout: dict[RowImageLayout, dict[_ComparedColumns, set[int]]] = field(
         default_factory=dict
     )
-    """For each column layout that the table had after later ALTER TABLE statements, the hashes of
-    the tracked rows over the columns that this layout still has.
+    """A cache for recognizing the tracked rows after an ALTER TABLE. Each later column layout of
+    the table maps to hashes of the rows that cover only the columns common to the old and the later
+    layout.
     """
 
 
@@ -94,8 +102,9 @@ class ChangedRows:
         return bool(self._generations)
 
     def alter(self, alteration: DdlTableEffects) -> None:
-        """Record an ALTER TABLE. Every ALTER TABLE counts, because even an index may add a hidden
-        column.
+        """Record the column changes of an ALTER TABLE, so that the tracked rows can still be
+        recognized in later row events. Call this for every ALTER TABLE, because even a new index
+        may add a hidden column.
         """
         for each in self._generations:
             each.later_column_changes = [*(each.later_column_changes or ()), *alteration.columns]
@@ -106,8 +115,9 @@ class ChangedRows:
             each.hashes_by_later_layout.clear()
 
     def add(self, event: DecodedRowEvent, places: Sequence[int]) -> bool:
-        """Start tracking the event's rows at the indexes `places`, with the values that the event
-        gave them.
+        """Remember that some rows of a binlog row event differ between the source and the restored
+        server. `places` has the rows' indexes within the event, and the rows are kept with their
+        values after the event.
 
         Return False if those values are unknown, or if the memory limit has been reached.
         """
@@ -130,8 +140,9 @@ class ChangedRows:
         return True
 
     def find_tracked_rows_in_event(self, event: DecodedRowEvent) -> set[int] | None:
-        """Return the hashes of those rows in a later event that are tracked as differing from the
-        source, or None if that cannot be determined.
+        """Return the hashes of the rows in a later binlog row event that a skipped transaction had
+        changed before. Return None if the rows cannot be compared, for example because the table's
+        columns have changed too much.
         """
         found, form = set[int](), event.images.image_layout
         for each in self._generations:
@@ -185,8 +196,9 @@ def _hash_compared_columns(row: RawValuesByColumn, parts: _ComparedColumns) -> i
 
 
 def _possible_column_orders(width: int, changes: Sequence[ColumnChange]) -> set[_ColumnOrder]:
-    """Return all column orders that these changes can produce, or an empty set if there are too
-    many.
+    """Return every column order that a table with `width` columns may have after the ALTER TABLE
+    `changes`. Several are possible because the positions of named columns are unknown. Return an
+    empty set if there are too many.
     """
     orders = {tuple(range(width))}
     for change in changes:

@@ -1,12 +1,13 @@
-"""Decides which later transactions depend on the left-out transactions, given the events in order.
+"""Decides which later transactions depend on the transactions that a point-in-time recovery skips
+(`--without`).
 
-A row event contains whole rows: a server finds a row by its key and writes all of its columns. A
-later change of a row therefore brings back the values that a left-out transaction wrote there. Such
-a change is recognized by its before-image, which equals the left-out change's after-image, so no
-key has to be known. Where images cannot be compared, every change of the table counts as dependent.
-A migration that keeps all rows is not dependent.
+A replica applies a row event by writing all columns of the row, so a later update would bring back
+the values that a skipped transaction wrote. Such an update is recognized because its before-image
+equals the skipped change's after-image; no key has to be known. If the images cannot be compared,
+every change of the table counts as dependent. An ALTER or RENAME that keeps all rows is not
+dependent.
 
-This module does no I/O. It must not depend on where events come from, or on how a dependence is
+This module does no I/O, and must not depend on where the events come from or on how a dependency is
 handled.
 """
 
@@ -52,24 +53,27 @@ depending on the skipped transactions.
 _BUFFERED_BYTES_MAX: Final = 32 << 20
 
 INDIRECT_STATEMENT_KIND: Final = "statement"
-"""The pseudo kind of change that is recorded for a table through which a skipped SQL statement may
-have changed other tables, by a trigger or a view.
+"""A marker used in place of a change kind such as insert or update. It says that an SQL statement
+which the recovery skips used this table, and may have changed other tables through its triggers, or
+because it is a view.
 """
 ANY_TABLE: Final = Table(ALL_TABLES, ALL_TABLES)
 MANY_GTIDS_PLACEHOLDER: Final = "*"
-"""A placeholder that stands for the GTIDs of the skipped transactions when there are many. The
-GTIDs would otherwise be copied into `causes` for each later transaction.
+"""When a recovery skips very many transactions, this placeholder replaces their GTIDs in
+`Dependency.causes`. Otherwise all these GTIDs would be copied for each dependent transaction.
 """
 
 
 class Dependence(IntEnum):
     NONE = 0
     DOUBTFUL = 1
-    """The transaction would be applied to different data than at the source, because the recovery
-    skips earlier transactions, and may have a different result.
+    """The transaction may have a different result on the restored server than at the source,
+    because it uses data that the recovery's skipped transactions had changed.
     """
     DEPENDENT = 2
-    """The transaction would reintroduce changes that the recovery skips, or needs those changes."""
+    """The transaction needs changes that the point-in-time recovery skips, or would bring them
+    back, for example by updating a row that a skipped transaction wrote.
+    """
 
 
 @dataclass(slots=True, kw_only=True)
@@ -87,47 +91,52 @@ class Dependency:
 
 @dataclass(slots=True, kw_only=True)
 class _TableDifference:
-    """How a table on the restored server differs from the same table at the source."""
+    """Describes how a table on the restored server would differ from the source's table, because a
+    point-in-time recovery skips the transactions in `causes`.
+    """
 
     causes: set[str] = field(default_factory=set)
     has_other_definition: bool = False
-    """Whether skipped DDL makes the table's definition or name on the restored server differ from
-    the source's.
+    """Whether the recovery skips a DDL statement on this table, so that its definition or name on
+    the restored server differs from the source's.
     """
     is_emptied: bool = False
     """Whether the recovery skips a TRUNCATE of this table, which restarted the table's
     AUTO_INCREMENT counter at the source.
     """
     has_untracked_differences: bool = False
-    """Whether any row may differ, because the changed rows could not be tracked individually."""
+    """Whether any row of this table may differ between the restored server and the source, because
+    the rows that skipped transactions changed could not be tracked individually.
+    """
     was_renamed_away: bool = False
     """Whether the differing table that had this name has since been renamed. A new table that is
     created under this name may be a copy of the renamed table, and so differ from the source's too.
     """
     changed_rows: ChangedRows
-    """The rows that differ because skipped transactions have updated or inserted them at the
-    source.
+    """The rows that were updated or inserted at the source by transactions that the recovery skips,
+    and that therefore differ on the restored server.
     """
     deleted_rows: ChangedRows
-    """The rows that skipped transactions have deleted at the source, and that the restored server
-    keeps.
+    """The rows that were deleted at the source by transactions that the recovery skips, and that
+    therefore remain on the restored server.
     """
 
 
 class DependencyTracer:
-    """Finds the later transactions that depend on the transactions which a recovery skips
-    (`--without`), by tracking the tables and rows that would differ from the source.
+    """Finds the later transactions that depend on the transactions which a point-in-time recovery
+    skips (`--without`), by tracking the tables and rows that would differ from the source's.
 
     Call `begin` for each transaction, and then `trace_event` for each of its events. A transaction
-    that concerns none of `tables` need not be passed, unless the recovery skips it. With `only`,
-    later changes of other tables are not applied, so they are never dependent.
+    that is not skipped and touches no table in `tables` may be omitted. If the table filter `only`
+    is given, changes of other tables are never dependent, because they are not applied.
     """
 
     def __init__(self, only: TablePatterns | None = None) -> None:
         self._only = only
         self.left_out_changes: dict[tuple[str, Table], None] = {}
-        """The kind of change and the table of each change that the recovery skips. A renamed table
-        is also listed under its later names.
+        """An ordered set of (kind of change, table) pairs, such as an update of `shop.orders`, for
+        the transactions that the recovery skips. A renamed table is also listed under its later
+        names.
         """
         self._traces: dict[Table, _TableDifference] = {}
         self._by_name: dict[Table, list[_TableDifference]] = {}
@@ -135,31 +144,34 @@ class DependencyTracer:
         self._maps: dict[int, TableRowCounter] = {}
         self._room = MemoryBudget(ROWS_MAX)
         self._left_out = ""
-        # This list holds the differing tables that the current SQL statement reads. The statement's
-        # row events follow it in the binlog.
+        # The tables that the current SQL statement reads and that skipped transactions have
+        # changed. They are kept until the statement's row events, which follow it in the binlog,
+        # have been checked.
         self._read: list[_TableDifference] = []
         self._finding = Dependency()
 
     @property
     def tables(self) -> list[Table]:
-        """The tables in which the restored server would differ from the source because of skipped
-        transactions. The list only grows.
+        """The tables in which the restored server would differ from the source, because the
+        recovery skips transactions. Tables are only ever added as more events are read.
         """
         return list(self._traces)
 
     def begin(self, *, left_out: str = "") -> Dependency:
-        """Start tracing the next transaction, and return the `Dependency` in which `trace_event`
-        records how it depends on skipped transactions.
+        """Start examining the next binlog transaction. Return a `Dependency`, which later calls of
+        `trace_event` fill in if the transaction depends on transactions that the recovery skips.
 
-        `left_out` is the transaction's GTID if the recovery skips it, and otherwise empty.
+        `left_out` is the transaction's GTID if the recovery skips this transaction itself, and
+        otherwise empty.
         """
         self._left_out, self._finding, self._read = left_out, Dependency(), []
         self._maps.clear()
         return self._finding
 
     def trace_event(self, event: bytes, *, is_whole: bool = True) -> None:
-        """Process the next event, without its checksum. For a very large event, pass only its
-        beginning.
+        """Examine the current transaction's next binlog event, given without its checksum, to
+        record what a skipped transaction changes or whether a later transaction depends on such
+        changes. For a very large event, pass only its beginning with `is_whole=False`.
         """
         type_ = event[4]
         try:
@@ -175,7 +187,10 @@ class DependencyTracer:
             self.record_unreadable_event()
 
     def record_unreadable_event(self) -> None:
-        """Note an event that cannot be read, and assume that it may have done anything."""
+        """Assume the worst for a binlog event that cannot be parsed. If the recovery skips its
+        transaction, any table may differ from now on; otherwise the transaction counts as depending
+        on all earlier skipped changes.
+        """
         if self._left_out:
             self._get_or_add_difference(ANY_TABLE).has_other_definition = True
         for name, trace in self._traces.items():
@@ -266,9 +281,9 @@ class DependencyTracer:
         if trace.has_other_definition:
             return Dependence.DEPENDENT
         if kind == INSERT:
-            # Report an insert as dependent only if it re-creates a row whose deletion was skipped.
-            # A different row with the same key stops replication, so only an identical row can go
-            # unnoticed.
+            # An insert depends on a skipped transaction only if it re-creates the very row that the
+            # skipped transaction deleted. A different row with the same key needs no warning,
+            # because a duplicate-key error stops replication.
             is_back = event is not None and trace.deleted_rows.find_tracked_rows_in_event(event)
             return Dependence.DEPENDENT if is_back else otherwise
         found = None if event is None else trace.changed_rows.find_tracked_rows_in_event(event)
@@ -278,8 +293,9 @@ class DependencyTracer:
         if event is None or not found:
             return otherwise
         if kind == UPDATE:
-            # Track the updated rows with their new values, in order, because one event may change a
-            # row twice, as INSERT ... ON DUPLICATE KEY UPDATE does.
+            # This update changes rows that a skipped transaction wrote, so track their new values
+            # too. Go through the rows in order, because one event may change a row twice, as INSERT
+            # ... ON DUPLICATE KEY UPDATE does.
             places = []
             for place, after in enumerate(event.images.hashes_after_change or ()):
                 if event.images.first_image_hashes[place] in found:
@@ -321,8 +337,8 @@ class DependencyTracer:
                 self._record_dependence(
                     Dependence.DEPENDENT if needs else Dependence.DOUBTFUL, found.kind, name, trace
                 )
-        # Mark the statement's other tables as differing from the source too, because a RENAME or a
-        # copy passes the difference on.
+        # If this statement renames or copies from a table that skipped transactions have changed,
+        # mark its target tables as differing between the source and the restored server too.
         for trace in (*read, *(written if found.kind == DDL else ())):
             for name in found.tables:
                 if self._traces.get(name) is not trace:
@@ -361,8 +377,9 @@ class DependencyTracer:
                 or new is None
                 or any(map(name.may_be_same_table, arrivals))
             ):
-                # Treat the statement as more than a harmless migration, because a swapped-in table,
-                # such as that of an online schema change, brings the source's rows with it.
+                # Do not treat this DDL as harmless if the table was dropped, replaced, or redefined
+                # by skipped DDL. A replacement table, as from an online schema change, contains the
+                # skipped transactions' changes.
                 return False
             moves[name] = next(filter(new.may_be_same_table, (name, *names, *arrivals)), new)
         if any(
@@ -374,8 +391,9 @@ class DependencyTracer:
         return True
 
     def _rename_traced_tables(self, moves: dict[Table, Table], alteration: DdlTableEffects) -> None:
-        """Move the tracked differences to their tables' new names and columns, after a RENAME or
-        ALTER TABLE that keeps all rows.
+        """After a RENAME or ALTER TABLE that keeps all rows, update the tracking of tables changed
+        by skipped transactions. `moves` maps old to new table names, and `alteration` has the
+        column changes.
         """
         for kind, name in list(self.left_out_changes):
             self.left_out_changes[kind, moves.get(name, name)] = None
@@ -400,8 +418,9 @@ class DependencyTracer:
             self.left_out_changes[INDIRECT_STATEMENT_KIND, ANY_TABLE] = None
 
     def _trace_stored_program_call(self) -> None:
-        """Record a call of a stored program, which runs again and may read or write any differing
-        table.
+        """Mark a transaction that calls a stored program as possibly depending on every table that
+        skipped transactions have changed. The restored server runs the program again, and its reads
+        and writes are unknown.
         """
         for name, trace in self._traces.items():
             self._record_dependence(_logged_write_dependence(trace, UPDATE), UPDATE, name, trace)
@@ -419,8 +438,9 @@ class DependencyTracer:
             trace.has_untracked_differences = True
 
     def _differences_read_by(self, text: str, sql_mode: int = 0) -> list[_TableDifference]:
-        """Return the tracked differences of the tables that an SQL statement seems to read, in any
-        schema.
+        """Find the tables that the SQL statement `text` seems to read and that skipped transactions
+        have changed, and return how each differs from the source's. Tables are matched by name
+        only, ignoring the schema.
         """
         names = {table.name.casefold() for table in self._traces if table.name != ALL_TABLES}
         names = select_tables_read_by_statement(names, text, sql_mode=sql_mode)

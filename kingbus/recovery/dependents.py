@@ -1,7 +1,8 @@
-"""Searches the log and the archive for transactions that depend on the left-out transactions.
+"""Searches the relay's binlog, including archived files, for transactions that depend on the
+transactions which a point-in-time recovery skips (`--without`).
 
-Only transactions that concern the same tables are read event by event. The module `dependence`
-makes the decisions.
+Only transactions that touch the affected tables are read event by event. The module `dependence`
+decides whether each of them is dependent.
 """
 
 import time
@@ -84,7 +85,8 @@ async def find_dependents(
     listed_max: int,
     only: TablePatterns | None = None,
 ) -> Dependents:
-    """Find the transactions up to `end` that depend on the transactions `left_out`.
+    """Find the later transactions that depend on `left_out`, the transactions that a point-in-time
+    recovery skips. The binlog is searched up to `end`, where the recovery stops.
 
     Raises PurgedWhileReadingError, SnapshotInstallingError and StoreError.
     """
@@ -117,8 +119,8 @@ async def find_transitive_dependents(
         ) and reader.may_have_relevant_transactions(gtids, contents)
 
     with trio.move_on_after(_INDIRECT_SEARCH_SECONDS_MAX):
-        # Repeat the search until it finds no further dependent transactions, which usually takes
-        # two passes.
+        # Add the dependent transactions found so far to the skipped transactions and search again,
+        # until no new dependent transaction appears. This usually takes two passes.
         while not has_too_many_to_list(chain):
             reader = _TracerFeeder(
                 left_out.union(chain),
@@ -146,10 +148,11 @@ async def read_log_from_gtids(
     needs: RowFilterPredicate,
     take: Callable[[FileRow, Sequence[tuple[IndexedBatchMetadata, ServedBatch]]], None],
 ) -> None:
-    """Read the log from the first of `gtids` to `end`, and pass the parts that match `needs` to
-    `take`.
+    """Read the binlog from the first transaction in `gtids` up to `end` (or to the newest event),
+    and call `take` in a worker thread with the batches of events.
 
-    `take` runs in a worker thread.
+    Parts of the binlog are skipped if the predicate `needs` rejects their GTID set and content
+    summary.
     """
     if not gtids:
         return
@@ -172,8 +175,9 @@ async def read_log_from_gtids(
 
 
 class _TracerFeeder:
-    """Passes the events of the relevant transactions to the dependency tracer. This class does no
-    I/O, so it can run in a worker thread.
+    """Picks from batches of binlog events the transactions that a recovery skips or that touch the
+    same tables, and passes their events to a `DependencyTracer`. This class does no I/O, so it can
+    run in a worker thread.
     """
 
     def __init__(
@@ -223,10 +227,11 @@ class _TracerFeeder:
         self.found.left_out_changes = list(self._tracer.left_out_changes)
 
     def _feed_batch(self, file: FileRow, batch: ServedBatch, count: int) -> None:
-        """Feed the relevant transactions of one batch to the tracer.
+        """Pass to the `DependencyTracer` the transactions in the first `count` packets of a batch
+        of binlog events that the recovery skips, or that may depend on skipped transactions.
 
-        Part 0 of a batch continues the last transaction of the previous batch. Every other part
-        begins a transaction.
+        The transactions that begin in this batch are numbered from 1. Number 0 stands for the rest
+        of the previous batch's last transaction.
         """
         starts: list[int] = batch.transaction_packets[batch.transaction_packets < count].tolist()
         bounds, times = [0, *starts, count], commit_times(batch, count, file=file).tolist()
@@ -242,8 +247,8 @@ class _TracerFeeder:
                 self._list_relevant_transactions(batch, count, starts, after=done)
             ):
                 if turn % TRANSACTIONS_PER_YIELD == 0:
-                    # Release the GIL regularly, because the event loop's thread would otherwise
-                    # wait 5 ms for it.
+                    # Release the GIL regularly in this worker thread, because the event loop's
+                    # thread would otherwise have to wait 5 ms each time it needs the GIL.
                     time.sleep(0)
                 if (begun := transaction(part)) is not None and self._enter_transaction(*begun):
                     self._feed_packet_range(batch, bounds[part], bounds[part + 1])
@@ -255,8 +260,9 @@ class _TracerFeeder:
     def _list_relevant_transactions(
         self, batch: ServedBatch, count: int, starts: list[int], *, after: int
     ) -> list[int]:
-        """List the numbers of the transactions in a batch of events, after number `after`, that may
-        depend on the skipped transactions or are skipped themselves.
+        """List the transactions in a batch of binlog events that the recovery skips, or that may
+        touch the same tables as skipped transactions. Each is given as its sequence number within
+        the batch, and only numbers above `after` are listed.
         """
         wanted = self._search_criteria()
         if wanted is None:
@@ -282,7 +288,10 @@ class _TracerFeeder:
             part += last - first + 1
 
     def _enter_transaction(self, gtid: _Gtid, committed: int) -> bool:
-        """Make this the current transaction, and return whether its events should be read."""
+        """Tell the dependency tracer that the transaction `gtid` begins, unless it is already the
+        current transaction. Return False if its events need not be read, because it has no GTID or
+        lies after the point where the recovery stops.
+        """
         if self._open is not None and self._open[0] == gtid:
             return True
         self._finish_transaction()

@@ -1,8 +1,9 @@
-"""Reads a recovery's statements in advance, to predict what a table filter will do with them.
+"""Scans the binlog's SQL statements before a point-in-time recovery of selected tables (`--only`),
+to predict which statements the table filter will drop or refuse.
 
-Row events are skipped, and so are MySQL's compressed transactions, which contain only rows. The
-dump's own filter still makes the decisions. The survey lets a recovery refuse early, and report
-what it leaves out.
+The recovery can then fail early, and report what it will omit. The actual filtering happens later,
+when the events are sent to the restored server. Row events are not scanned, nor are MySQL's
+compressed transactions, which contain only rows.
 """
 
 import time
@@ -40,8 +41,9 @@ from kingbus.statements.query_events import QueryEvent
 from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table, parse_query_event
 
 UNFILTERABLE_TRANSACTIONS_MAX: Final = SKIPPED_INDIVIDUALLY_MAX + 1
-"""The scan stops after this many transactions that the table filter cannot handle, because a
-recovery cannot skip so many individually.
+"""The scan before a recovery of selected tables (`--only`) stops after finding this many
+transactions that the table filter cannot handle. That is more than the operator could skip one by
+one.
 """
 REPORTED_DEFINITIONS_MAX: Final = 1000
 _TRACKED_NAMES_MAX: Final = 100_000
@@ -51,14 +53,15 @@ _TRACKED_OBJECT_KINDS: Final = frozenset({"TABLE", "SEQUENCE", "DATABASE"})
 
 @dataclass(slots=True, kw_only=True)
 class TableFilterSurvey:
-    """What a table filter would do in a recovery.
+    """The predicted effects of the table filter (`--only`) on a point-in-time recovery, such as the
+    transactions that it would refuse and the table renames that affect it.
 
-    Transactions are named by their GTIDs, in the order of the log.
+    Transactions are identified by their GTIDs, and listed in binlog order.
     """
 
     unmatched_patterns: set[str]
-    """The patterns of `--only` that match no table in any scanned CREATE, ALTER or RENAME
-    statement.
+    """The table patterns of the recovery's `--only` option that match no table in any CREATE, ALTER
+    or RENAME statement of the scanned binlog.
     """
     unfilterable_transactions: dict[str, FilterDecision] = field(default_factory=dict)
     skipped_definition_changes: dict[str, str] = field(default_factory=dict)
@@ -71,16 +74,18 @@ class TableFilterSurvey:
     transactions create that table.
     """
     unlisted_rename_partners: dict[str, tuple[str, bool]] = field(default_factory=dict)
-    """The unlisted names from or to which a listed table is renamed. Each pattern maps to the GTID
-    of the first such rename, and to whether the server may lack a table of that name at the start.
+    """The table names that `--only` does not select, but from or to which a selected table is
+    renamed. Each name maps to the GTID of the first such rename, and to whether the restored backup
+    may lack a table of that name.
     """
     names_at_end: dict[str, str] = field(default_factory=dict)
-    """For each table that is renamed before the recovery's target, its name at the target, keyed by
-    its old name. A table is included only if the table filter lists one of the two names.
+    """Maps the old name of each table that the recovered transactions rename to its name at the
+    point where the recovery stops. A table is included only if `--only` lists one of the two names.
     """
     names_after_recovery_end: dict[str, str] = field(default_factory=dict)
-    """For each table that is renamed after the recovery's target, its current name, keyed by its
-    name at the target. A table is included only if the table filter lists one of the two names.
+    """For tables that were renamed after the point where the recovery stops, maps the name at that
+    point to the table's current name. A table is included only if `--only` lists one of the two
+    names.
     """
     why_renames_are_incomplete: str = ""
     """The reason why the recorded table renames (`names_at_end` and `names_after_recovery_end`) may
@@ -113,8 +118,8 @@ async def predict_filter_effects(
     later = find_missing_gtids(end.executed, log.state.executed)
     reader.continue_after_end(later)
     try:
-        # Check quickly for a rename after the recovery's target first. Renames are rare, and
-        # without one the other statements after the target do not matter.
+        # First check only whether a selected table was renamed after the point where the recovery
+        # stops. Renames are rare, and without one the slower scan of all later DDL is unnecessary.
         await read_log_from_gtids(
             log,
             later,
@@ -130,8 +135,8 @@ async def predict_filter_effects(
                 partial(may_have_statement, words=TABLE_NAMING_KEYWORDS),
                 reader.scan_batches,
             )
-    # Only note the error, because a damaged binlog file after the recovery's target must not
-    # prevent the recovery.
+    # Store the error in the result instead of raising it, because a damaged binlog file after the
+    # point where the recovery stops must not prevent the recovery.
     except KingbusError as error:
         reader.found.why_renames_are_incomplete = f"the log after the end cannot be read: {error}"
     await log.in_thread(reader.follow_renames)
@@ -151,14 +156,14 @@ class _SurveyBuilder:
         self._patterns = patterns
         self._filter = StatementFilter(patterns)
         self._gtids = gtids
-        # This dictionary says for each table name whether the first statement with that name works
-        # without an existing table, as a CREATE TABLE does.
+        # Maps each table name to whether its first use in the scanned binlog needs no existing
+        # table, as with CREATE TABLE. The restored backup need not contain such a table.
         self._is_new: dict[str, bool] = {}
         self._created: set[Table] = set()
         self._new_programs: set[str] = set()
         self._history = TableHistory(ignores_case=patterns.ignore_case)
-        # This list holds the old name of each renamed table, with the index of the renaming
-        # statement in the DDL history.
+        # The old name of each table that the scanned binlog renames, with the index of the renaming
+        # statement in `_history`.
         self._renamed: list[tuple[Table, int]] = []
         self._end: int | None = None
         # Remember the last GTID of the previous batch of events, because its transaction may
@@ -176,16 +181,16 @@ class _SurveyBuilder:
             for packet in relevant.find_candidate_statements(batch, row.batch_row.packets).tolist():
                 if len(self.found.unfilterable_transactions) >= UNFILTERABLE_TRANSACTIONS_MAX:
                     return
-                # Release the GIL regularly, because the event loop's thread would otherwise wait 5
-                # ms for it.
+                # Release the GIL regularly in this worker thread, because the event loop's thread
+                # would otherwise have to wait 5 ms each time it needs the GIL.
                 time.sleep(0)
                 gtid = batch.transaction_before(packet + 1) or self._last
                 event, _, is_whole = next(
                     iter_event_data(batch, packet, packet + 1, crc_bytes=crc_bytes)
                 )
                 if is_whole and gtid and gtid[0] and self._gtids.contains_gtid(*gtid):
-                    # Ignore a malformed event in this advance scan, because replication itself will
-                    # stop at that event.
+                    # Ignore a malformed binlog event while predicting the table filter's effects,
+                    # because the recovery itself will later stop at that event.
                     with suppress(MalformedEventError):
                         self._survey_statement(format_gtid(*gtid), event, file.start.server_version)
             self._last = batch.transaction_before(row.batch_row.packets) or self._last
@@ -253,8 +258,8 @@ class _SurveyBuilder:
         self._history.add_ddl_statement(replace(statement, text=""), label=gtid)
 
     def _record_created_objects(self, statement: Statement) -> None:
-        """Record the tables and schemas that this statement creates, because the restored backup
-        need not contain them.
+        """Record the tables and schemas that a statement from the binlog creates. A point-in-time
+        recovery replays that statement, so the restored backup need not contain them.
         """
         if len(self._is_new) + len(self.found.new_schemas) >= _TRACKED_NAMES_MAX:
             return
@@ -264,8 +269,9 @@ class _SurveyBuilder:
         )
         if does == ("CREATE", "DATABASE") and statement.defined_object_name:
             self.found.new_schemas.add(statement.defined_object_name.db.lower())
-        # A statement with IF [NOT] EXISTS is logged whether the table exists or not, so only DROP
-        # TABLE IF EXISTS and a plain CREATE TABLE show that no existing table is needed.
+        # Decide whether this statement can be replayed on a backup that lacks the table. That is
+        # certain only for a plain CREATE TABLE and for DROP TABLE IF EXISTS; CREATE TABLE IF NOT
+        # EXISTS is logged even if the table existed.
         is_fresh = does == ("DROP" if is_conditional else "CREATE", "TABLE")
         if does == ("CREATE", "TABLE") and (
             not is_conditional or statement.tables[0].schema.lower() in self.found.new_schemas
@@ -321,17 +327,19 @@ class _SurveyBuilder:
         elif own:
             if verdict.removes_foreign_keys:
                 self._record_skipped_definition(f"a foreign key of {'.'.join(own[0])}", gtid)
-            # A DROP is logged even for a missing table, so it does not prove that the table exists.
+            # Count the `--only` patterns for this statement's tables as matching a real table,
+            # except for a DROP, which MySQL logs even if the table does not exist.
             if statement.verb != "DROP":
                 self.found.unmatched_patterns.intersection_update(
                     patterns.inclusions_without_match(own)
                 )
 
     def _record_program_change(self, what: str, gtid: str, statement: Statement) -> None:
-        """Record a change of a view or stored program.
+        """Record that the recovery's table filter drops a statement which changes the view or
+        stored program `what`, so that the operator can be told.
 
-        A program that the surveyed transactions both create and drop, such as a trigger of an
-        online schema change, is forgotten.
+        An object that the scanned transactions both create and drop, such as a trigger of an online
+        schema change, is not reported.
         """
         definitions = self.found.skipped_definition_changes
         is_new = (

@@ -1,8 +1,9 @@
-"""Formats sets of left-out transactions for requests and messages. This module does no I/O.
+"""Formats the GTIDs of the transactions that a point-in-time recovery skips (`--without`), for API
+requests and messages. This module does no I/O.
 
-Up to `SKIPPED_INDIVIDUALLY_MAX` transactions are listed individually. A job that ran alongside
-other work has a separate GTID interval for each of its transactions. The text of such a set may be
-too long for a request, so it is compressed.
+Up to `SKIPPED_INDIVIDUALLY_MAX` GTIDs are listed individually. The transactions of a job that ran
+alongside other writes are not consecutive, so their GTID set may be too long for a request, and is
+then compressed.
 """
 
 import zlib
@@ -27,7 +28,9 @@ def has_too_many_to_list(gtids: GtidSet) -> bool:
 
 
 def split_unless_many(gtids: GtidSet) -> list[GtidSet]:
-    """Split a GTID set into single transactions, or keep it whole if it has too many."""
+    """Split a GTID set into one set per transaction. If it has more than `SKIPPED_INDIVIDUALLY_MAX`
+    transactions, return a list with just the whole set.
+    """
     return (
         [gtids]
         if has_too_many_to_list(gtids)
@@ -36,7 +39,9 @@ def split_unless_many(gtids: GtidSet) -> list[GtidSet]:
 
 
 def named(gtids: GtidSet) -> str:
-    """Format a GTID set for a message, abbreviating it if it has many transactions."""
+    """Format a GTID set for a message as a comma-separated list, or as "<first GTID> and N more" if
+    it has too many transactions to list.
+    """
     if has_too_many_to_list(gtids):
         return f"{next(iter_gtid_strings(gtids))} and {gtids.count() - 1:,} more"
     return ", ".join(iter_gtid_strings(gtids))
@@ -55,19 +60,20 @@ def format_gtids_as_list(gtids: GtidSet) -> list[str]:
 
 
 def encode_gtids_for_request(gtids: GtidSet) -> list[str]:
-    """Format a GTID set as a list of strings for an API request, and compress any string that is
-    too long. `decode_gtids_from_request` parses the result.
+    """Format the GTIDs that a recovery must skip as a list of strings for an admin API request,
+    compressing any long string. `decode_gtids_from_request` parses the result.
 
-    A node of an earlier version refuses a set with many transactions.
+    Older kingbus versions refuse the format that is used for sets with many transactions.
     """
     return [compress_gtid_text(text, transactions) for text in format_gtids_as_list(gtids)]
 
 
 def decode_gtids_from_request(texts: list[str]) -> GtidSet:
-    """Parse the list of strings in which an API request gives the transactions to skip into a GTID
-    set.
+    """Return the GTID set of the transactions that a recovery must skip, parsed from the strings in
+    an admin API request.
 
-    The strings may be compressed by `encode_gtids_for_request`. Raises MalformedGtidSetError.
+    The strings may have been compressed by `encode_gtids_for_request`. Raises
+    MalformedGtidSetError.
     """
     found = GtidSet()
     for text in texts:
@@ -84,7 +90,8 @@ def compress_gtid_text(text: str, parse: Callable[[str], GtidSet] = GtidSet.pars
     if len(text) <= _UNCOMPRESSED_GTID_CHARS_MAX:
         return text
     data = np.frombuffer(parse(text).encode(), np.uint8)
-    # Store differences, which compress well because each interval resembles the previous one.
+    # Subtract from each byte of the encoded GTID set the byte one GTID interval (16 bytes) earlier.
+    # Neighbouring intervals are similar, so these differences compress well.
     steps = data.copy()
     steps[_GTID_INTERVAL_BYTES:] -= data[:-_GTID_INTERVAL_BYTES]
     return _COMPRESSED_GTIDS_PREFIX + b64encode(zlib.compress(steps.tobytes())).decode()

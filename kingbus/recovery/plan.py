@@ -1,7 +1,8 @@
-"""Checks whether the log and the archive can bring a backup to a chosen end, and what to apply.
+"""Plans a point-in-time recovery: checks whether the relay's binlog, including archived files, can
+bring a backup to the chosen transaction, and lists the files to apply.
 
-This module does no I/O: its inputs are the state of the log, the backup's GTID set and the end. An
-impossible recovery raises an error, except that missing transactions are only listed in the plan.
+This module does no I/O. An impossible recovery raises PlanError, except that purged transactions
+are only listed in the plan as missing.
 """
 
 from collections.abc import Sequence
@@ -32,8 +33,9 @@ SKIPPED_INDIVIDUALLY_MAX: Final = 100
 its own stopping point and SQL statements. A larger number is skipped as one GTID set.
 """
 APPLIED_TRANSACTIONS_PER_SECOND: Final = 2000
-"""How many small transactions a server with two processors and durable settings applies per
-second.
+"""The assumed number of small transactions that a restored server applies per second, used to
+estimate a recovery's duration. The figure is for a server with two processors and durable commit
+settings.
 """
 APPLIED_BYTES_PER_SECOND: Final = 20 << 20
 """The assumed rate, in bytes per second, at which a restored server applies large transactions. It
@@ -65,7 +67,8 @@ class RelayStateForPlanning(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FilePart:
-    """The part of one file that a recovery applies: about `size` bytes before the position `until`.
+    """The part of one binlog file that a point-in-time recovery applies: about `size` bytes before
+    the binlog position `until`.
 
     `file` is the name under which the relay serves the file.
     """
@@ -78,10 +81,11 @@ class FilePart:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BinlogRecoveryPlan:
-    """A recovery from the backup's GTID set `start` to `end`.
+    """The plan of a point-in-time recovery, which takes a restored backup from its GTID set `start`
+    to the binlog position `end`.
 
-    The transactions in `missing` are needed, but are in neither the log nor the archive. The
-    transactions in `left_out` are not applied.
+    `missing` has the needed transactions that the relay has neither on disk nor in its archive.
+    `left_out` has the transactions that the operator chose to skip.
     """
 
     start: GtidSet
@@ -118,7 +122,9 @@ def gtid_set_flavor(gtids: GtidSet) -> str:
 
 
 def parse_single_gtid(text: str) -> GtidSet:
-    """Parse a single GTID into a set. Raises MalformedGtidSetError."""
+    """Parse the text of exactly one GTID into a GTID set. Raises MalformedGtidSetError if the text
+    is invalid or names several transactions.
+    """
     found = transactions(text)
     if found.count() != 1:
         raise MalformedGtidSetError(f"{text[:100]!r} is not the GTID of one transaction")
@@ -142,7 +148,9 @@ def find_missing_gtids(had: GtidSet, target: GtidSet) -> GtidSet:
 
 
 def format_gtid_set(gtids: GtidSet) -> str:
-    """Format a GTID set as its server would, which for MariaDB is the last GTID of each domain."""
+    """Format a GTID set in the notation of its server flavor: UUIDs with intervals for MySQL, and
+    the last GTID of each domain for MariaDB.
+    """
     return (
         str(MariadbGtidPosition.from_gtid_set(gtids))
         if gtid_set_flavor(gtids) == MARIADB
@@ -153,8 +161,8 @@ def format_gtid_set(gtids: GtidSet) -> str:
 def plan_recovery(
     state: RelayStateForPlanning, backup: GtidSet, end: LogEnd, *, left_out: GtidSet | None = None
 ) -> BinlogRecoveryPlan:
-    """Work out which transactions and binlog files bring a backup with the GTID set `backup` to the
-    target `end`, without the transactions `left_out`.
+    """Plan a point-in-time recovery: work out which transactions and binlog files bring a backup
+    with the GTID set `backup` to the binlog position `end`, skipping the transactions `left_out`.
 
     Raise PlanError if the recovery is impossible.
     """
@@ -200,10 +208,11 @@ def plan_recovery(
 
 
 def _find_never_logged_gtids(backup: GtidSet, state: RelayStateForPlanning) -> GtidSet:
-    """Return the backup's transactions that were never in the log.
+    """Return the GTIDs of the backup that the relay has never seen from the source, which suggest a
+    backup of a different server.
 
-    A MariaDB position names one transaction of each domain. If that transaction is older than the
-    log, it cannot be checked and is accepted.
+    For MariaDB only the last GTID of each domain is checked, and it is accepted if it is older than
+    the relay's oldest binlog file.
     """
     if gtid_set_flavor(backup) != MARIADB:
         return backup.subtract(state.executed)
@@ -218,8 +227,8 @@ def _find_never_logged_gtids(backup: GtidSet, state: RelayStateForPlanning) -> G
 
 
 def _find_gtids_after_end(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
-    """Return the backup's transactions that come after the recovery's target. For MariaDB, return
-    only the last GTID of each such domain.
+    """Return the GTIDs that the backup contains although they come after `end`, the GTID set at
+    which the recovery should stop. For MariaDB, return only the last GTID of each such domain.
     """
     if gtid_set_flavor(backup) != MARIADB:
         return backup.subtract(end)

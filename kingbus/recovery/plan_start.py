@@ -1,4 +1,6 @@
-"""Finds the GTID set of a backup that only has the source's position at which it was taken."""
+"""Finds the GTID set at which a point-in-time recovery starts, for a backup that records only a
+binlog file name and position.
+"""
 
 from typing import Final
 
@@ -20,9 +22,11 @@ _OTHER_SERVER_HINT: Final = (
 
 
 async def gtids_before_position(log: ReadableBinlog, name: str, position: int) -> GtidSet:
-    """Return the GTID set that the source had executed before this position in one of its files.
+    """Return the GTID set that the source had executed before `position` in its binlog file `name`,
+    where a backup was taken.
 
-    Raises PlanError, PurgedWhileReadingError and SnapshotInstallingError.
+    Raises PlanError if the relay lacks that position, the file name is ambiguous, or the position
+    is inside a transaction. Also raises PurgedWhileReadingError and SnapshotInstallingError.
     """
     place = f"{escape_and_truncate(name)}:{position}"
     files = [file for file in log.state.files if name in {file.name, file.served_name}]
@@ -71,8 +75,8 @@ async def _gtids_executed_before(log: ReadableBinlog, file: FileRow, position: i
 
 
 async def _find_last_transaction_end(scan: FileScan, position: int) -> LogEnd | None:
-    """Find the end of the last transaction that begins before the position, or None if there is
-    none.
+    """Scan a binlog file, and return the end position and executed GTID set of the last transaction
+    that begins before `position`, or None if there is no such transaction.
     """
     while (row := await scan.next_row()) is not None:
         if row.batch_row.end_position <= position or not row_starts_transaction(row):

@@ -1,18 +1,17 @@
-"""The applied log as it is served: rows, batches and snapshots.
+"""Applies committed Raft log entries, and gives readers access to the binlog events in them.
 
-Knows neither who writes the log nor who reads it: no sources, replicas or SQL.
-
+This package must not depend on the source connection, replicas or SQL.
 | module | contains |
 |---|---|
-| `relays` | the node's state machine, which applies committed entries for all channels |
-| `pending_write` | the changes of applied entries, for one write to the database |
-| `channel_log` | the applied log of one channel, for everything that reads it |
-| `served_rows`, `served_batch`, `stored_packets` | the rows and batches that readers get |
-| `spans/`, `noting`, `contents` | small entries joined for readers, and the notes about them |
-| `walk`, `pacing` | the way through the log for searches and exports; giving way to commits |
-| `ended_log`, `log_end` | the log as it was at a chosen end |
-| `file_content`, `gtid_position` | the bytes of a file, and the GTIDs before a position in it |
-| `newest` | where the newest transaction begins |
-| `snapshots`, `check` | snapshots, and whether the database agrees with the log |
-| `proposals` | proposals by the leader |
+| `relays` | the Raft state machine, which applies entries for all replication channels |
+| `pending_write` | the changes that are stored in one database write |
+| `channel_log` | read access to the binlog of one replication channel |
+| `served_rows`, `served_batch`, `stored_packets` | batches of binlog events, and their metadata |
+| `spans/`, `noting`, `contents` | merging and summarizing small entries for faster reads |
+| `walk`, `pacing` | binlog scans for searches and exports, and their throttling |
+| `ended_log`, `log_end` | the binlog up to the target of a point-in-time recovery |
+| `file_content`, `gtid_position` | a binlog file's bytes, and the GTIDs before a position |
+| `newest` | the position of the newest transaction |
+| `snapshots`, `check` | Raft snapshots, and the check of the database against the log |
+| `proposals` | proposing Raft log entries on the leader |
 """

@@ -1,8 +1,9 @@
-"""Checks that the database of a stopped node agrees with its log.
+"""Checks that a stopped node's state database agrees with its Raft log.
 
-The log is applied again in memory, from the state stored for the first file's start. Every
-resulting row and the final relay state are compared with the stored versions. This check is for
-offline tools and changes nothing. This module must not depend on how the stores are opened.
+The Raft log is applied again in memory, starting from the state saved at the start of the oldest
+binlog file. The resulting metadata and relay state are compared with the stored versions. The check
+is for offline tools and changes nothing. This module must not depend on how the database and the
+log are opened.
 """
 
 from collections.abc import Iterator
@@ -101,8 +102,8 @@ def _replay_and_compare(
 ) -> Iterator[tuple[int, int]]:
     if again is None:
         return
-    # Start comparing at the oldest stored binlog file, because the database rows of purged files
-    # are gone even if the log still has their entries.
+    # Start comparing at the oldest stored binlog file. The database has no metadata for purged
+    # files, even if the Raft log still contains their entries.
     first = stored.files[0].first_index if stored.files else 0
     rows = _RowComparer(database, max(first, again.index + 1), stored.channel)
     while again.index < applied:
@@ -148,8 +149,8 @@ class _RowComparer:
         self._next = first
 
     def collect_changes(self, changes: CommandResult) -> None:
-        """Collect the database rows that applying one Raft log entry adds, replaces or deletes, for
-        a later comparison.
+        """Record in memory the metadata rows that applying one Raft log entry adds, replaces or
+        deletes, so that `compare` can later check them against the node's database.
         """
         for index in changes.deleted_batch_indexes:
             self._made.pop(index, None)
@@ -160,10 +161,10 @@ class _RowComparer:
             self._made[changes.index] = changes.batch_row
 
     def compare(self, stop: int) -> None:
-        """Compare the rebuilt rows for all Raft log entries below `stop` with the database, and
-        raise StateDiffersError at a difference.
+        """Compare the metadata rows recomputed from the Raft log entries below index `stop` with
+        the rows in the node's database, and raise StateDiffersError at a difference.
 
-        The caller must be sure that no later entry changes those rows.
+        The caller must be sure that no later log entry changes those rows.
         """
         while self._next < stop:
             stored = self._database.batch_rows(self._channel, self._next, ROWS_PER_READ)

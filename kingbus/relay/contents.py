@@ -1,8 +1,8 @@
-"""Summarizes the tables and statements in a part of the log, so that a search can skip it without
-reading it.
+"""Summarizes which tables and statements occur in a range of binlog events, so that a search can
+skip that range without reading it.
 
-The module also finds the events for such a summary, in all packets of a batch at once. It does no
-I/O, and must not depend on what is searched for.
+The relevant events of a batch are located with numpy, all at once. This module does no I/O, and
+must not depend on what is searched for.
 """
 
 from collections.abc import Iterator, Sequence
@@ -33,12 +33,13 @@ from kingbus.pb import record_pb2
 from kingbus.relay.served_batch import ServedBatch
 
 TABLE_NAMES_BYTES_MAX: Final = 32 << 10
-"""The maximum total size of the table names in the summary that lets a search skip a part of the
-binlog.
+"""Each range of binlog events has a summary that lists its tables, so that searches can skip the
+range. If the table names total more than this many bytes, the summary lists none, and the range may
+match any table.
 """
 STATEMENT_TEXT_BYTES_MAX: Final = 64 << 10
-"""No Bloom filter is built for a batch with more statement text than this, because most bits would
-be set.
+"""Searches skip binlog events by a Bloom filter of their SQL statements. No filter is built for a
+batch of events with more than this many bytes of SQL, because most of its bits would be set.
 """
 _BLOOM_FILTER_HASH_BITS: Final = 14
 
@@ -50,7 +51,7 @@ case-folded table name, and the type of a binlog event that occurs for that tabl
 
 
 def build_event_type_mask(*types: int) -> npt.NDArray[np.bool_]:
-    """Build a lookup table that is True for these binlog event types."""
+    """Build a boolean array, indexed by binlog event type code, that is True only for `types`."""
     table = np.zeros(256, dtype=np.bool_)
     table[list(types)] = True
     return table
@@ -59,38 +60,47 @@ def build_event_type_mask(*types: int) -> npt.NDArray[np.bool_]:
 COMPRESSED_EVENT_MASK: Final = build_event_type_mask(
     EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED
 )
-"""The event types that must be decompressed to find their tables."""
+"""A lookup table, indexed by binlog event type code, that is True for compressed events. Their
+tables and statements cannot be seen without decompressing them.
+"""
 ANNOTATION_EVENT_MASK: Final = build_event_type_mask(EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS)
 ROW_EVENT_MASK: Final = build_event_type_mask(*ALL_ROW_EVENT_TYPES)
 _STATEMENT_EVENT_MASK: Final = build_event_type_mask(EventType.QUERY, EventType.EXECUTE_LOAD_QUERY)
 _TRIVIAL_STATEMENT_BYTES: Final = len("ROLLBACK")
-"""Statements up to this length, such as BEGIN and COMMIT, change no data."""
+"""A binlog statement no longer than "ROLLBACK", such as BEGIN or COMMIT, changes no data, and is
+left out of the summaries used for searching.
+"""
 _SAVEPOINT_PREFIXES: Final = [
     int.from_bytes(each, "little") for each in (b"SAVEPOINT"[:7], b"ROLLBAC")
 ]
-"""The first seven bytes of the statements that set a savepoint or roll back to it, as integers."""
+"""The first seven bytes of `SAVEPOINT` and `ROLLBACK` as integers, by which numpy recognizes
+savepoint statements in the binlog. These statements change no data and are ignored by searches.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BinlogContentSummary:
-    """A summary of the tables and statements in a part of the log.
+    """A summary of the tables and SQL statements in a range of binlog events, by which a search can
+    skip that range.
 
-    `tables` has an item for each table's TABLE_MAP, and for each type of its row events. Empty
-    names stand for a table whose TABLE_MAP is in an earlier batch. `statements` is a Bloom filter
-    of all two- and three-byte sequences in the statements that may change data and in their default
-    schemas, in lower case. The statements themselves are not kept, because they may contain rows
-    and passwords. Either field is None if there was too much to summarize.
+    `tables` has a (schema, table, event type) item for each TABLE_MAP and each type of row event.
+    The names are empty if the TABLE_MAP is in an earlier batch. `statements` is a Bloom filter of
+    all two- and three-byte sequences in the lower-cased data-changing statements and their default
+    schemas. The statements themselves are not kept, because they may contain row data and
+    passwords. Either field is None if there was too much to summarize.
     """
 
     tables: frozenset[TableEvent] | None = frozenset()
     statements: int | None = 0
     has_annotations: bool = False
-    """Whether some row events are annotated with the text of their statement."""
+    """Whether the summarized binlog events include a ROWS_QUERY or ANNOTATE_ROWS event, which
+    carries the SQL text of the row events after it.
+    """
     has_compressed: bool = False
 
     def may_contain_word(self, word: bytes) -> bool:
-        """Return whether any summarized statement may contain `word`, which must be in lower
-        case.
+        """Return whether an SQL statement in the summarized binlog events may contain the
+        lower-case `word`. The Bloom filter can give false positives, but no false negatives.
         """
         if self.statements is None:
             return True
@@ -98,7 +108,9 @@ class BinlogContentSummary:
         return self.statements != 0 and self.statements & bits == bits
 
     def union(self, other: "BinlogContentSummary") -> "BinlogContentSummary":
-        """Return a summary that covers both this part of the log and `other`."""
+        """Return a summary of the tables and statements in both ranges of binlog events, this range
+        and `other`.
+        """
         tables = statements = None
         if self.tables is not None and other.tables is not None:
             tables = (
@@ -116,7 +128,9 @@ class BinlogContentSummary:
         )
 
     def encode(self) -> bytes:
-        """Serialize the summary deterministically, so that equal summaries give equal bytes."""
+        """Serialize this summary of binlog tables and statements as protobuf. Equal summaries
+        always give equal bytes.
+        """
         bits = self.statements or 0
         stored = record_pb2.Contents(
             statements=bits.to_bytes((bits.bit_length() + 7) // 8, "little"),
@@ -134,7 +148,9 @@ class BinlogContentSummary:
 
     @classmethod
     def decode(cls, data: bytes) -> Self | None:
-        """Decode a stored summary, or return None if it is damaged."""
+        """Decode a summary of binlog tables and statements from its protobuf bytes, or return None
+        if the bytes are damaged.
+        """
         try:
             stored = record_pb2.Contents.FromString(data)
         except DecodeError:
@@ -152,8 +168,9 @@ class BinlogContentSummary:
 def may_have_statement(
     gtids: GtidSet, contents: BinlogContentSummary | None, words: Sequence[bytes]
 ) -> bool:
-    """Return whether a part of the binlog may contain a statement with one of these words, judging
-    only by its GTIDs and its summary.
+    """Return whether a range of binlog events may contain an SQL statement with any of `words`.
+    Only the range's GTIDs and its stored summary `contents` are consulted, so that a search can
+    skip the range unread.
     """
     if contents is None:
         return True
@@ -167,10 +184,11 @@ def may_have_statement(
 def find_statements_with_words(
     words: Sequence[bytes], batch: ServedBatch, packets: Int64Array, *, crc_bytes: int
 ) -> Iterator[tuple[int, bytes]]:
-    """Yield the packet number and event of each statement in `packets` that is compressed or
-    contains a word.
+    """Yield the packet number and bytes of each binlog statement event, among the batch's packets
+    numbered `packets`, that contains any of the lower-case `words`.
 
-    `words` must be in lower case. An event of 16 MiB or more is truncated.
+    Compressed statements are always yielded, because their text is not visible. An event of 16 MiB
+    or more is truncated.
     """
     for packet in packets.tolist():
         start, end = batch.offsets[packet : packet + 2].tolist()
@@ -183,7 +201,9 @@ def find_statements_with_words(
 def summarize_batch_contents(
     batch: ServedBatch, count: int, *, has_checksums: bool
 ) -> BinlogContentSummary:
-    """Summarize the tables and statements in the first `count` packets of a batch."""
+    """Summarize the tables and SQL statements in the first `count` MySQL packets of a batch of
+    binlog events, so that later searches can skip the batch.
+    """
     types = get_packet_event_types(batch, count)
     _, schemas, _, ends = locate_batch_statements(batch, types, crc_bytes=CRC_BYTES * has_checksums)
     statements = None
@@ -209,7 +229,9 @@ def _tables_within_limit(tables: frozenset[TableEvent]) -> frozenset[TableEvent]
 
 
 def _compute_bloom_filter(text: bytes) -> int:
-    """Compute the Bloom filter of a text. Filters are stored, so this hash must never change."""
+    """Return a Bloom filter of all two- and three-byte sequences in `text`, as the bits of an
+    integer. The filters are stored on disk, so the hash function must never change.
+    """
     if len(text) < 2:
         return 0
     letters = np.frombuffer(text, np.uint8).astype(np.uint32)
@@ -224,8 +246,8 @@ _filter_of_word: Final = lru_cache(maxsize=256)(_compute_bloom_filter)
 
 
 def get_packet_event_types(batch: ServedBatch, count: int) -> EventTypeArray:
-    """Return the event type of each of the first `count` packets, or 0 for a packet that continues
-    an event.
+    """Return the binlog event type in each of the batch's first `count` MySQL packets, or 0 for a
+    packet that continues a large event.
     """
     return np.where(batch.begins_event[:count], batch.event_types[:count], np.uint8(0))
 
@@ -233,10 +255,11 @@ def get_packet_event_types(batch: ServedBatch, count: int) -> EventTypeArray:
 def locate_batch_statements(
     batch: ServedBatch, types: EventTypeArray, *, crc_bytes: int
 ) -> tuple[Int64Array, Int64Array, Int64Array, Int64Array]:
-    """Locate the statements in a batch that may change data.
+    """Locate the SQL statements in a batch of binlog events, except those like BEGIN and SAVEPOINT
+    that change no data.
 
-    Returns four arrays: their packet numbers, and the offsets at which their default schemas begin,
-    their texts begin, and their texts end.
+    Return four arrays with an item per statement: the packet number, and the byte offsets of the
+    default schema, the start of the SQL text, and the end of the SQL text.
     """
     packets = np.flatnonzero(_STATEMENT_EVENT_MASK[types])
     places = batch.offsets[packets] + PACKET_EVENT_OFFSET
@@ -255,7 +278,9 @@ def locate_batch_statements(
 
 
 def table_ids(batch: ServedBatch, packets: Int64Array) -> Int64Array:
-    """Return the table id in each of these TABLE_MAP or row events."""
+    """Return the table id of each TABLE_MAP or row event whose packet number in the batch is listed
+    in `packets`.
+    """
     return batch.read_integers_at(
         batch.offsets[packets] + PACKET_EVENT_OFFSET + HEADER_BYTES, TABLE_ID_BYTES
     )
@@ -271,7 +296,9 @@ def casefold_identifier(name: bytes) -> bytes:
 def map_table_ids_to_names(
     batch: ServedBatch, maps: Int64Array
 ) -> dict[int, set[tuple[bytes, bytes]]]:
-    """Map the table ids of these TABLE_MAP events to their case-folded schema and table names."""
+    """Map the table id of each TABLE_MAP event, given by its packet number in `maps`, to the
+    case-folded (schema, table) names that the batch uses for that id.
+    """
     events = batch.offsets[maps] + PACKET_EVENT_OFFSET
     names = (
         events
@@ -298,14 +325,16 @@ def _collect_table_events(batch: ServedBatch, types: EventTypeArray) -> frozense
     numbers = table_ids(batch, rows)
     starts = batch.transaction_packets
     numbers[rows < (starts[0] if len(starts) else len(types))] = -1
-    # `np.unique` is avoided: its first call imports `numpy.ma`, which blocks the interpreter for 15
-    # ms.
+    # Deduplicate with a set instead of `np.unique`, whose first call imports `numpy.ma` and thereby
+    # blocks the interpreter for 15 ms.
     for pair in set((numbers << 8 | types[rows]).tolist()):
         found.update((*table, pair & 0xFF) for table in named.get(pair >> 8, [(b"", b"")]))
     return frozenset(found)
 
 
 def _distinct_slices(batch: ServedBatch, starts: Int64Array, ends: Int64Array) -> set[bytes]:
-    """Return the distinct byte strings between these pairs of offsets in the batch's packets."""
+    """Cut the byte ranges from `starts[i]` to `ends[i]` out of a batch of binlog events, and return
+    the distinct byte strings.
+    """
     views = map(batch.packets.__getitem__, map(slice, starts.tolist(), ends.tolist()))
     return set(map(memoryview.tobytes, views))

@@ -1,11 +1,8 @@
-"""Presents the log as it was right after a chosen transaction, hiding everything that was added
-later.
+"""Presents the binlog as it was right after a chosen transaction, for a point-in-time recovery.
 
 `PointInTimeLog` wraps any `ReadableBinlog`, so that readers behave as if that transaction were the
-newest. This module must not depend on who chose the end, or on who reads.
-
-A row that reaches past the end is shortened to the packets before the end. Such a row is always
-read, and never sent directly from the segment.
+newest. A batch of events that reaches past that transaction is shortened, and so is never sent
+straight from disk. This module must not depend on who chose the transaction, or on who reads.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -41,8 +38,8 @@ _T = TypeVar("_T")
 
 
 def list_files_up_to_end(files: Iterable[FileRow], end: LogEnd) -> list[FileRow]:
-    """Return the binlog files as they were at `end`, or an empty list if that position is not
-    stored.
+    """Return the metadata of the binlog files up to `end`, where a point-in-time recovery stops,
+    with the last file cut off there. Return an empty list if that position is no longer stored.
     """
     found = [row for row in files if row.ordinal <= end.ordinal]
     if not found or found[-1].ordinal != end.ordinal or found[-1].cut_position >= end.position:
@@ -62,8 +59,8 @@ def _truncate_file_row_at_end(file: FileRow, end: LogEnd) -> FileRow:
 
 
 class PointInTimeState:
-    """Presents the relay state as it was at the end point of a point-in-time recovery. `live`
-    returns the current state.
+    """Presents the relay's binlog files and GTID sets as they were at the point where a
+    point-in-time recovery stops. `live` is a function that returns the current state.
     """
 
     def __init__(self, live: Callable[[], ServedState], end: LogEnd) -> None:
@@ -81,10 +78,10 @@ class PointInTimeState:
 
     @property
     def mariadb_position(self) -> MariadbGtidPosition:
-        """The MariaDB GTID position at the end point of the recovery.
+        """The MariaDB GTID position at the point where the recovery stops.
 
-        The executed set is enough to compute it, because `recovery.ends` never chooses a point at
-        which a sequence number has gone backwards.
+        It can be computed from the highest executed sequence numbers, because `recovery.ends` never
+        chooses a point at which a domain's sequence number has gone backwards.
         """
         return MariadbGtidPosition.from_gtid_set(self._end.executed)
 
@@ -96,10 +93,10 @@ class PointInTimeState:
 
     @property
     def accepted_lost_gtids(self) -> GtidSet:
-        """The GTIDs that earlier sources had lost, with an operator's consent, before the
-        recovery's end point.
+        """The GTIDs that an operator had accepted as lost in source changes before the point where
+        the recovery stops.
 
-        Later losses are left out, because the source of that time had lost nothing yet.
+        GTIDs lost in a later source change are excluded, because they still existed at that point.
         """
         live, last = self._live(), self.file(self._end.ordinal)
         given_up = live.accepted_lost_gtids
@@ -110,8 +107,9 @@ class PointInTimeState:
 
     @property
     def visible(self) -> ReadableBinlogEnd:
-        """The recovery's end point, as the position up to which readers may read. It has no Raft
-        log index, which is not known here.
+        """The binlog file and position at which the point-in-time recovery stops, beyond which
+        readers get no events. The result's Raft log index is left unset, because it is not known
+        here.
         """
         file = self.file(self._end.ordinal)
         return ReadableBinlogEnd(
@@ -179,8 +177,8 @@ class PointInTimeLog:
     def __init__(
         self, log: ReadableBinlog, end: LogEnd, *, reached: Callable[[], None] = lambda: None
     ) -> None:
-        """Wrap `log`. `reached` is called when the reader has read everything and waits for
-        more.
+        """Wrap the binlog `log` so that it appears to stop at `end`. The callback `reached` is
+        called when the reader has read everything up to `end` and waits for more events.
         """
         self._log = log
         self._end = end
@@ -196,8 +194,8 @@ class PointInTimeLog:
         return self._log.guard_long_read()
 
     async def wait_for_new_events(self, visible: ReadableBinlogEnd) -> None:
-        """Report that the reader has reached the recovery's end point, and wait for ever, because
-        no event follows that point.
+        """Call the `reached` callback, because the reader is at the point where the recovery stops,
+        and then wait until cancelled, because this view of the binlog never grows.
         """
         assert visible.file == self._end.ordinal
         self._reached()

@@ -1,8 +1,9 @@
-"""Reads a stored binlog file as the source has it on disk: the magic number, then all events.
+"""Reconstructs byte ranges of a binlog file, as the source has it on disk, from the MySQL packets
+that the relay stores.
 
-This module finds the batches that hold a range of bytes, and removes their packet headers. If only
-parts of a file are stored, the parts are concatenated; `offset_to_binlog_position` converts an
-offset to the position in the source's file. This module must not depend on who reads.
+If the relay has only parts of a file, the parts are concatenated, and `offset_to_binlog_position`
+converts an offset in the result to the position in the source's file. This module must not depend
+on who reads.
 """
 
 from collections.abc import Iterator
@@ -23,7 +24,7 @@ from kingbus.relay.walk import FileWalk
 
 
 class PastEndError(KingbusError):
-    """The offset is past the end of the file."""
+    """A read of a stored binlog file was requested at an offset beyond the file's end."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +39,9 @@ class FileChunk:
 
 
 def iterate_missing_ranges(file: FileRow) -> Iterator[tuple[int, int]]:
-    """Yield the ranges of a binlog file that are not stored, as (begin, end) positions in order."""
+    """Yield the (start, end) positions of the parts of a binlog file that the relay does not have,
+    because they were purged or never received, in ascending order.
+    """
     if file.cut_position:
         yield FIRST_EVENT_POSITION, file.cut_position
     for gap in file.gaps:
@@ -54,7 +57,9 @@ def count_stored_bytes(file: FileRow) -> int:
 
 
 def offset_to_binlog_position(file: FileRow, offset: int) -> int:
-    """Convert an offset among a file's stored bytes to the position in the source's binlog file."""
+    """Convert an offset in the relay's copy of a binlog file to the position in the source's file.
+    The two differ if parts of the file were purged or never received.
+    """
     for start, end in iterate_missing_ranges(file):
         if offset < start:
             break
@@ -63,7 +68,9 @@ def offset_to_binlog_position(file: FileRow, offset: int) -> int:
 
 
 def _binlog_position_to_offset(file: FileRow, position: int) -> int:
-    """Convert a stored position in the source's binlog file to an offset among the stored bytes."""
+    """Convert a position in the source's binlog file to the offset in the relay's copy, which lacks
+    any parts that were purged or never received.
+    """
     return position - sum(
         end - start for start, end in iterate_missing_ranges(file) if end <= position
     )
@@ -79,7 +86,8 @@ async def read_chunk(log: ChannelLog, name: str, offset: int, size_max: int) -> 
     if found is None:
         return None
     file = FileRow()
-    file.CopyFrom(found)  # Copy the row, because the file may grow during the read.
+    # Copy the binlog file's metadata, because the file may grow during the read.
+    file.CopyFrom(found)
     total = count_stored_bytes(file)
     if offset > total:
         raise PastEndError(
@@ -137,8 +145,8 @@ class _ChunkReader:
         return row
 
     async def _get_row_start_offset(self, row: IndexedBatchMetadata) -> int:
-        """Return the offset in the binlog file at which a batch of events begins. At least one
-        event must begin in that batch.
+        """Return the offset, in the relay's copy of the binlog file, of the first byte of the batch
+        of events that `row` describes. At least one event must begin in that batch.
         """
         position = row.batch_row.start_position
         if row.batch_row.begins_in_event:
@@ -148,10 +156,10 @@ class _ChunkReader:
     async def _collect_bytes_from_batch(
         self, walk: FileWalk, row: IndexedBatchMetadata, at: int, start: int, stop: int
     ) -> int:
-        """Collect the bytes between the file offsets `start` and `stop` from the batch of events
-        that begins at offset `at`.
+        """Keep for the result those bytes of one batch of binlog events that lie between the file
+        offsets `start` and `stop`. The batch is described by `row` and begins at offset `at`.
 
-        Returns the offset at which the batch ends.
+        Return the file offset at which the batch ends.
         """
         inside = (
             row.batch_row.begins_in_event
@@ -165,8 +173,8 @@ class _ChunkReader:
             if end <= start:
                 return end
         batch = await walk.read_batch(row)
-        # Keep only the packets with the requested bytes, because a merged batch may reach far
-        # beyond them.
+        # Keep only the MySQL packets that overlap the requested byte range, because the batch of
+        # events may be much larger than that range.
         ends = at + event_ends(batch, row.batch_row.packets)
         first, last = ends.searchsorted((start + 1, stop)).tolist()
         packets = slice(first, min(last + 1, row.batch_row.packets))

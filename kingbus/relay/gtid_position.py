@@ -1,6 +1,7 @@
-"""Finds the MariaDB GTIDs that come before a position of a file.
+"""Converts a binlog file and position into a MariaDB GTID position.
 
-A reader that starts at a file and position needs them to continue by GTID later.
+A client that starts replicating at a file and position needs the GTID position in order to continue
+by GTID later.
 """
 
 from typing import Final
@@ -14,18 +15,18 @@ from kingbus.relay.served_rows import IndexedBatchMetadata, decode_cached_gtid_s
 from kingbus.relay.walk import FileWalk
 
 ENTRIES: Final = 512
-"""The search for the last GTIDs before a binlog position first reads this many Raft log entries.
-Each further round reads eight times as many.
+"""The backward search for the last MariaDB GTIDs before a binlog position first covers this many
+Raft log entries. Each further round goes back eight times as far.
 """
 
 
 async def find_gtid_position_before(
     log: ChannelLog, file: FileRow, position: int
 ) -> MariadbGtidPosition | None:
-    """Return the last GTID of each MariaDB domain among the transactions that begin before
-    `position`.
+    """Return the MariaDB GTID position that corresponds to `position` in the binlog `file`: the
+    last GTID of each domain among the transactions that begin before it.
 
-    Returns None if no event begins at that position. Raises PurgedWhileReadingError.
+    Return None if no stored event begins at that position. Raises PurgedWhileReadingError.
     """
     state = log.state
     if position < file.cut_position:

@@ -1,5 +1,5 @@
-"""A position between two transactions that a point-in-time recovery treats as the end of the
-log.
+"""Defines `LogEnd`, the binlog position between two transactions at which a point-in-time recovery
+stops.
 """
 
 from dataclasses import dataclass

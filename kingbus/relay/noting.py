@@ -1,9 +1,9 @@
-"""Builds the notes of spans in the background, oldest first, separately on every node.
+"""Runs a background task on each node that groups consecutive Raft log entries and stores a summary
+of each group in the node's database.
 
-A span is a run of entries that readers take as one batch, and its note describes it in the
-database. Each row before the visible end is covered by one note. The newest span's note is
-rewritten as the span grows, so only a few hundred entries are ever without a note. Notes are
-derived data: if a crash loses the newest notes, or the database is rebuilt, they are simply built
+A summary lets a binlog reader fetch the whole group (called a span) at once, or skip it in a
+search. The newest group's summary is rewritten as the group grows, so only a few hundred entries
+normally lack a summary. Summaries that are lost in a crash or a database rebuild are simply built
 again.
 """
 
@@ -38,32 +38,35 @@ from kingbus.storage.errors import CorruptRecordError, FatalStorageError, Storag
 
 POLL_SECONDS: Final = 1.0
 STEP_ROWS: Final = 256
-"""The background task that summarizes the log handles this many Raft log entries in one step, which
-takes a few milliseconds. Fewer entries wait until more arrive.
+"""The background task that builds summaries for faster binlog reads and searches handles this many
+Raft log entries per step, which takes a few milliseconds. With fewer small entries pending, it
+waits for more.
 """
 SUMMARY_BYTES_PER_STEP: Final = 512 << 10
-"""The background task that summarizes the log handles about this many bytes in one step. This
-limits steps with large entries.
+"""The background task that builds summaries for faster binlog reads and searches handles about this
+many bytes per step, so that a step stays short even with large Raft log entries.
 """
 BUSY_STEP_SIZE_DIVISOR: Final = 4
-"""While new transactions arrive, each step of summarizing the log is this many times smaller,
-because a step takes the interpreter lock from the event loop.
+"""While new transactions arrive, the background task that builds binlog search summaries divides
+its step size by this number, because each step takes the GIL away from the event loop.
 """
 SMALL_BACKLOG_BYTES_MAX: Final = 16 << 20
-"""If more than this many bytes of log are not yet summarized, the background task takes full-size
-steps even while transactions arrive, which costs less per byte.
+"""If more than this many bytes of binlog still lack search summaries, the background task that
+builds them stops reducing its step size for arriving transactions, because large steps are more
+efficient.
 """
 HIGH_LOAD_BYTES_PER_SECOND: Final = 32 << 20
-"""The background task stops summarizing the log while the log grows by more than this many bytes
-per second. Entries are large at that rate, and the processor is needed to store them.
+"""The background task that builds binlog search summaries pauses while the binlog grows by more
+than this many bytes per second. The processor is then needed to store the events, and Raft log
+entries are large enough to read efficiently anyway.
 """
 
 _log = get_logger("replication")
 
 
 class SpanSummaryStore(SpanMetadataStore, Protocol):
-    """The database methods that are needed to store summaries of spans (groups of small Raft log
-    entries that are read at once).
+    """The database methods for storing summaries of groups of Raft log entries (spans). A summary
+    lets a binlog reader fetch or skip a whole group at once.
     """
 
     def write_spans(
@@ -72,8 +75,8 @@ class SpanSummaryStore(SpanMetadataStore, Protocol):
 
 
 class SpanSummaryLog(SpanEntryReader, Protocol):
-    """The Raft log's methods that are needed to read a group of small entries and to encrypt their
-    summary.
+    """The methods of the Raft log store that are needed to read a group of log entries, and to
+    encrypt the list of tables and statements in their binlog events before it is stored.
     """
 
     def encrypt_span_summary(self, data: bytes) -> bytes: ...
@@ -81,9 +84,11 @@ class SpanSummaryLog(SpanEntryReader, Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _SpanDraft:
-    """The summary of a span (a group of Raft log entries that is read at once) before it is stored.
+    """A not yet stored summary of the Raft log entries `first` to `last`, with which a binlog
+    reader can fetch or skip them at once.
 
-    Only a span of small entries has a layout and can grow.
+    `layout` gives the entries' locations on disk. It is set only for a group of small entries, and
+    only such a group can be extended.
     """
 
     after: int
@@ -97,8 +102,9 @@ class _SpanDraft:
 
 @dataclass(slots=True, kw_only=True)
 class _SummaryProgress:
-    """How far a replication channel's log has been summarized: up to Raft log entry `index`, which
-    ends at `file_and_position` (file ordinal, binlog position).
+    """How far the background task has built read and search summaries for one replication channel's
+    binlog: up to Raft log entry `index`, which ends at `file_and_position` (binlog file number and
+    position).
     """
 
     state: ServedState
@@ -106,14 +112,14 @@ class _SummaryProgress:
     file_and_position: tuple[int, int] = (0, 0)
     newest_span: _SpanDraft | None = None
     stored_span_last_index: int = 0
-    """The last Raft log index that the stored summary of the newest group of entries covers, or 0
-    if that summary has not been stored.
+    """The last Raft log index that the database's summary of `newest_span`, the still growing group
+    of entries, covers. The next write replaces that summary. 0 if it has not been stored yet.
     """
 
 
 class SpanSummaryBuilder:
-    """Groups small Raft log entries into spans and stores a summary (a note) of each, so that
-    readers can read or skip a span at once.
+    """A background task that groups consecutive Raft log entries and stores a summary of each
+    group, so that binlog readers can fetch or skip a whole group at once.
 
     One object serves all replication channels. `may_write` returns whether the disk has space for
     the summaries.
@@ -136,11 +142,11 @@ class SpanSummaryBuilder:
         self._failure = ""
 
     async def run(self) -> None:
-        """Keep summarizing new Raft log entries in the background until cancelled. Raises
-        FatalStorageError.
+        """Keep building the summaries that speed up binlog reads and searches for new Raft log
+        entries, until cancelled. Raises FatalStorageError.
         """
-        # Forget the progress in memory, because after a failure only the database knows which
-        # summaries were stored.
+        # On each start of this task, forget how far the binlog was summarized and reload that from
+        # the database, because a failed run may not have stored its last summaries.
         self._progress = {}
         pacing = self._channels[0].pacing
         while True:
@@ -164,8 +170,11 @@ class SpanSummaryBuilder:
         return sum(map(_count_unsummarized_bytes, self._progress.values()))
 
     async def step(self, *, rows_min: int = STEP_ROWS, parts: int = 1) -> int:
-        """Summarize the next Raft log entries of each replication channel that has enough new
-        entries, and return the bytes covered.
+        """Build and store read and search summaries for the next Raft log entries of each
+        replication channel, and return the number of binlog bytes covered.
+
+        A channel with at most `rows_min` small pending entries is skipped. `parts` divides the step
+        size.
         """
         self._progress = {
             number: progress
@@ -222,8 +231,9 @@ class SpanSummaryBuilder:
         is_caught_up = _is_small_backlog(visible - newest.last, left, rows_min)
         due = drafts if is_caught_up or newest.layout is None else drafts[:-1]
         notes = await channel.in_thread(partial(self._encode_notes, due)) if due else []
-        # Do not `await` between this check and the write, so that no summary is written for entries
-        # that were purged.
+        # Check that no purge, snapshot or channel removal has deleted the summarized Raft log
+        # entries meanwhile. There must be no `await` between this check and the database write
+        # below.
         is_replaced = channel.state is not state or channel.is_installing or channel.removed
         if is_replaced or state.files[0].first_index > drafts[0].first or not self._may_write():
             return 0
@@ -247,10 +257,10 @@ class SpanSummaryBuilder:
         crc: Mapping[int, int],
         parts: int,
     ) -> list[_SpanDraft]:
-        """Group the next Raft log entries into spans that can be read at once, and summarize each
-        span. This call blocks.
+        """Read the next Raft log entries of channel `number`, divide them into groups that a binlog
+        reader can fetch at once, and return a summary of each group. This call blocks.
 
-        The result starts with the newest existing span, which may grow.
+        The result begins with the newest existing group if that can still be extended.
         """
         rows = self._database.batch_rows(number, progress.index + 1, STEP_ROWS // parts + 1)
         sizes = list(accumulate([row.bytes for _, row in rows]))
@@ -273,8 +283,8 @@ class SpanSummaryBuilder:
                         )
                     )
             except CorruptRecordError as error:
-                # Record the damaged entries as a group without a list of tables. Readers that need
-                # the entries will find the damage themselves, and other readers can skip them.
+                # These Raft log entries are damaged, so store their summary without a list of
+                # tables and go on. A reader that needs the entries will report the damage itself.
                 self._log_read_error_once(error)
                 row = merge_batch_rows([each for _, each in run]) if is_small else run[0][1]
                 drafts.append(_SpanDraft(after=after, first=run[0][0], last=run[-1][0], row=row))
@@ -301,10 +311,11 @@ class SpanSummaryBuilder:
     def _add_rows_to_span(
         self, newest: list[_SpanDraft], after: int, run: Sequence[IndexedRow], has_checksums: bool
     ) -> list[_SpanDraft]:
-        """Add consecutive small Raft log entries to the newest span (a group that is read at once)
-        if they fit, and otherwise start a new span.
+        """Add the small Raft log entries `run` to the newest group of entries that binlog readers
+        fetch at once, or start a new group if they do not fit.
 
-        `newest` holds that span, or is empty. Returns the spans that replace it.
+        `newest` holds the summary of that group, or is empty. Return the summaries that replace
+        `newest`.
         """
         indexes, rows = zip(*run, strict=True)
         layout, packets = self._reader.read_and_merge_entries(indexes)
@@ -334,8 +345,9 @@ class SpanSummaryBuilder:
         return [*newest, draft]
 
     def _encode_notes(self, drafts: Sequence[_SpanDraft]) -> list[tuple[Span, bytes]]:
-        """Encode the summary of each group of Raft log entries for the database, paired with the
-        group's encoded byte layout, or b"" if it needs none.
+        """Convert the summaries of groups of Raft log entries into database records. Each record is
+        paired with the encoded disk locations of the group's entries, or with b"" if the group was
+        not merged from several entries.
         """
         notes = []
         for draft in drafts:
@@ -363,8 +375,8 @@ class SpanSummaryBuilder:
 
 
 def _is_small_backlog(rows: int, size: int, rows_min: int) -> bool:
-    """Return whether so few Raft log entries and bytes are waiting to be summarized that the work
-    can wait until more arrive.
+    """Return whether so few Raft log entries (`rows`) and bytes (`size`) lack a search summary that
+    the background task should wait for more before building one.
     """
     return rows <= rows_min and size < SUMMARY_BYTES_PER_STEP
 
@@ -378,8 +390,8 @@ def _progress_from_last_span(state: ServedState, last: Span | None) -> _SummaryP
 
 
 def _skip_purged_rows(progress: _SummaryProgress) -> None:
-    """Move the progress of summarizing to the oldest stored binlog file, if a purge has removed
-    entries that were not summarized yet.
+    """If a purge has removed Raft log entries that the background task was still summarizing or had
+    not reached, make the task continue at the oldest remaining binlog file.
     """
     file = progress.state.files[0]
     first = progress.index + 1 if progress.newest_span is None else progress.newest_span.first

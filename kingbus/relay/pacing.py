@@ -1,10 +1,9 @@
-"""Slows down long reads and background work in favour of new transactions.
+"""Throttles lagging binlog readers and background work, so that they do not delay new transactions.
 
-With semi-sync, every commit at the source waits for the event loop, and so for the interpreter lock
-and a processor. While such commits arrive, readers with a backlog run one at a time, with a pause
-after each read. A reader may always read twice as much as the log grows, so it catches up however
-many readers wait. Nobody waits for background work, so that work pauses whenever the log grows,
-even without semi-sync.
+With semi-sync, every commit at the source waits for this node's event loop, which competes for the
+GIL and a processor. While such commits arrive, lagging readers take turns and pause after each
+read. Each reader may still read twice as fast as the binlog grows, so that it catches up.
+Background work pauses whenever the binlog grows, even without semi-sync.
 """
 
 import math
@@ -18,42 +17,45 @@ THROTTLE_RELEASE_SECONDS: Final = 1.0
 The throttling ends when no new binlog events have arrived for this many seconds.
 """
 PAUSE_TO_WORK_RATIO: Final = 3
-"""When readers are throttled in favour of commits, each pause lasts this many times as long as the
-work before it.
+"""Lagging binlog readers and background work pause between steps to leave the processor to new
+commits. A pause lasts up to this many times as long as the step before it.
 """
 PAUSE_SECONDS_MAX: Final = 0.1
 LOOP_SECONDS_PER_BYTE: Final = 1e-9
-"""The estimated time per byte that a reader spends on the event loop, numbering and sending
-packets. This time is not measured.
+"""The estimated event loop time per byte that a binlog reader spends on renumbering and sending
+MySQL packets. The throttling of readers uses this estimate because that time is not measured.
 """
 READER_SPEED_RATIO_MIN: Final = 2
 READ_CREDIT_BYTES_MAX: Final = 16 << 20
-"""A throttled reader earns the right to read without waiting as the log grows, and can save up at
-most this many bytes.
+"""A lagging binlog reader earns a credit of bytes as the binlog grows, which it may read without
+being throttled. It can save up at most this many bytes.
 """
 BACKGROUND_SPEED_RATIO_MIN: Final = 4
-"""Pauses never slow background work to less than this many times the rate at which the log
-grows.
+"""Background work on the binlog pauses in favour of new transactions, but the pauses are kept short
+enough that it processes bytes at least this many times as fast as the binlog grows.
 """
 CAUGHT_UP_SPEED_RATIO: Final = 1.25
-"""Background work that has caught up with the log is paced to run at least this many times as fast
-as the log grows.
+"""Background work that has caught up with the newest binlog events is slowed down, but still
+processes bytes at least this many times as fast as the binlog grows.
 """
 GROWTH_RATE_WINDOW_SECONDS: Final = 0.25
-"""The log's growth rate is measured over at least this interval."""
+"""The minimum number of seconds over which the binlog's growth rate is measured for throttling
+background work.
+"""
 
 
 def compute_pause_seconds(worked: float, *, size: int = 0, growth: float = 0) -> float:
-    """Return the pause after `worked` seconds spent on `size` bytes, while the log grows by
-    `growth` bytes a second.
+    """Return how many seconds background work should pause, in favour of new commits, after
+    spending `worked` seconds on `size` bytes of binlog. The pause is short enough that the work
+    outpaces the binlog's `growth` in bytes per second.
     """
     spare = size / (BACKGROUND_SPEED_RATIO_MIN * growth) - worked if growth else math.inf
     return max(min(PAUSE_TO_WORK_RATIO * worked, PAUSE_SECONDS_MAX, spare), 0)
 
 
 class BinlogReadThrottler:
-    """Throttles the log's readers and background work on a node, so that they do not delay
-    semi-sync commits. Use it only on the event loop.
+    """Throttles a node's lagging binlog readers and background work, so that they do not delay the
+    source's semi-sync commits. Use it only on the event loop.
     """
 
     def __init__(self) -> None:
@@ -68,7 +70,7 @@ class BinlogReadThrottler:
         self._growth = 0.0
 
     def growth_bytes_per_second(self) -> float:
-        """Return the log's recent growth rate, in applied bytes per second."""
+        """Return how many bytes of binlog events per second this node has recently received."""
         now, (then, applied) = trio.current_time(), self._measured
         if now - then >= GROWTH_RATE_WINDOW_SECONDS:
             self._growth = (self.applied_bytes - applied) / (now - then)
@@ -76,8 +78,8 @@ class BinlogReadThrottler:
         return self._growth
 
     async def pause_after_background_step(self, began: float, size: int) -> None:
-        """Pause after a step of background work that began at `began` and covered `size` bytes, if
-        the log is growing.
+        """If new binlog events are arriving, pause a background task to leave the processor to
+        them. The task's last step started at time `began` and processed `size` bytes.
         """
         if growth := self.growth_bytes_per_second():
             await trio.sleep(
@@ -85,8 +87,9 @@ class BinlogReadThrottler:
             )
 
     async def pause_to_match_log_growth(self, began: float, size: int) -> None:
-        """Pause after a step of background work at the end of the log, so that its steps are spread
-        evenly.
+        """Pause a background task that has caught up with the binlog, so that it runs only slightly
+        faster than the binlog grows instead of in bursts. Its last step started at time `began` and
+        processed `size` bytes.
         """
         if growth := self.growth_bytes_per_second():
             await trio.sleep_until(
@@ -94,8 +97,8 @@ class BinlogReadThrottler:
             )
 
     def create_reader_throttle(self, *, free_bytes: int = 0) -> "ReaderThrottle":
-        """Create the pacing state of a new reader, which may read its first `free_bytes` without
-        waiting.
+        """Create the throttle for a new binlog reader, such as a replica's stream. The reader's
+        first `free_bytes` are never delayed.
         """
         return ReaderThrottle(self, free_bytes)
 
@@ -109,7 +112,9 @@ class BinlogReadThrottler:
         )
 
     async def wait_for_turn_to_read(self, size: int) -> None:
-        """Wait in the queue of readers until this reader may read `size` bytes."""
+        """Make a lagging binlog reader wait before it reads `size` bytes. Such readers go one at a
+        time, with pauses that leave the processor to semi-sync commits.
+        """
         async with self._turns:
             latest = trio.current_time() + PAUSE_SECONDS_MAX
             await trio.sleep_until(self._next_at)
@@ -132,11 +137,10 @@ class ReaderThrottle:
         self._quiet_at = -math.inf
 
     async def yield_to_commits(self, size: int) -> None:
-        """Pause this reader before it reads `size` bytes, if it has used up its allowance and
-        semi-sync commits are arriving.
+        """Pause a lagging binlog reader before it reads `size` bytes, if semi-sync commits are
+        arriving and the reader has used up the bytes that it may read unthrottled.
 
-        Call this before each read, so that a reader with a backlog does not slow down the source's
-        commits.
+        Call this before each read, so that the reader does not slow down the source's commits.
         """
         self._add_credit(READ_CREDIT_BYTES_MAX)
         if self._credit >= size:
@@ -146,8 +150,8 @@ class ReaderThrottle:
             self._add_credit(math.inf)
 
     def _add_credit(self, credit_max: float) -> None:
-        """Increase the bytes that this reader may read without waiting, in proportion to the log's
-        growth since the last call.
+        """Increase the number of bytes that this binlog reader may read unthrottled, in proportion
+        to the binlog's growth since the last call, up to `credit_max`.
         """
         applied = self._pacing.applied_bytes
         if grown := applied - self._applied_bytes:

@@ -1,4 +1,6 @@
-"""Collects the changes of applied entries for one write to the database."""
+"""Collects the metadata changes from applying several Raft log entries, so that they are stored in
+the node's database in a single write.
+"""
 
 from collections.abc import Sequence
 
@@ -23,14 +25,15 @@ class PendingWrite:
         self.deleted: Sequence[int] = ()
         self.files: dict[int, FileRow] = {}
         self.deleted_files: list[int] = []
-        # These are the pending changes of the named replication channels, by channel number.
+        # The pending database changes of all replication channels other than the default channel,
+        # by channel number.
         self.others: dict[int, PendingWrite] = {}
         self.starts: dict[int, StateRecord] = {}
         self.batches: dict[int, ServedBatch] = {}
         self.wants_checkpoint = False
         self.checkpoint_due = False
-        # This flag says whether the Raft log entry changed the configuration. It is only set while
-        # the object holds a single entry's changes.
+        # Whether the applied Raft log entry changed the cluster's configuration, such as users or
+        # the source. This flag is not carried over when several entries' changes are merged.
         self.configures = False
         # The replication channel that this database write deletes, if any. Only the write's first
         # Raft log entry may remove a channel.
@@ -46,7 +49,9 @@ class PendingWrite:
         return self.others.setdefault(channel, PendingWrite())
 
     def add_command_changes(self, changes: CommandResult) -> None:
-        """Add the database changes from applying one Raft log command to this pending write."""
+        """Add to this pending database write the changes of binlog file and batch metadata that
+        result from applying one Raft log entry.
+        """
         self.deleted = changes.deleted_batch_indexes
         if changes.truncated_batch_row is not None:
             index, row = changes.truncated_batch_row
@@ -103,8 +108,9 @@ class PendingWrite:
         members: Members | None = None,
         others: Sequence[StateDatabaseWrite] = (),
     ) -> StateDatabaseWrite:
-        """Build the `StateDatabaseWrite` for the database. `others` are the changes of other
-        channels.
+        """Convert the collected metadata changes of the replication channel `channel` into the
+        object that the node's database stores in one write. `others` has other channels' changes
+        for the same write.
         """
         return StateDatabaseWrite(
             applied=self.applied,

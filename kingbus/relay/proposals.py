@@ -1,4 +1,6 @@
-"""Proposes commands on the leader, and declares what that needs from the Raft node."""
+"""Proposes commands to the Raft log, and defines the interfaces of the local Raft node that are
+needed for proposing and for following the leadership.
+"""
 
 from collections.abc import Callable
 from typing import Protocol
@@ -18,7 +20,9 @@ class Proposal(Protocol):
     def error(self) -> Exception | None: ...
 
     async def applied(self) -> object:
-        """Wait until this node has applied the entry. Raises an error if the outcome is unknown."""
+        """Wait until the proposed Raft log entry is committed and this node has applied it. Raises
+        an error if it cannot be known whether the entry was committed.
+        """
 
 
 class Leadership(Protocol):
@@ -36,7 +40,7 @@ class Leadership(Protocol):
 
 
 class Proposer(Protocol):
-    """The part of the Raft node that accepts proposals."""
+    """The interface of the local Raft node for proposing new log entries."""
 
     async def propose(self, data: bytes) -> Proposal:
         """Propose `data` as a new Raft log entry, and return an object with which to await the
@@ -47,8 +51,8 @@ class Proposer(Protocol):
 
 
 class Node(Proposer, Protocol):
-    """The part of the local Raft node that the relay needs to propose entries and to follow
-    leadership.
+    """The interface of the local Raft node through which the relay proposes log entries and learns
+    whether this node is the leader.
     """
 
     @property
@@ -62,8 +66,11 @@ class Node(Proposer, Protocol):
     async def propose(
         self, data: bytes, *, settled: Callable[[Proposal], None] | None = None
     ) -> Proposal:
-        """Propose an entry. `settled` is called as soon as the entry is applied or lost, and must
-        not raise.
+        """Propose `data` as a new Raft log entry, and return an object with which to await the
+        outcome.
+
+        The callback `settled` is called as soon as the entry has been applied or the proposal has
+        failed, and must not raise.
         """
         ...
 
@@ -80,10 +87,11 @@ class Node(Proposer, Protocol):
 
 
 async def propose_and_apply(node: Proposer, command: Command) -> int:
-    """Propose a command and wait until this node has applied it; returns its index in the log.
+    """Propose `command` as a Raft log entry, wait until this node has applied it, and return the
+    entry's log index.
 
-    Raises the node's KingbusErrors. An applied command may have been ignored; the relay state shows
-    whether it had an effect.
+    Raises KingbusError if the proposal fails. The state machine may ignore an applied command, so
+    check the relay state to see whether it had an effect.
     """
     proposal = await node.propose(encode(command))
     await proposal.applied()

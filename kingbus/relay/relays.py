@@ -1,16 +1,15 @@
-"""The node's state machine, which applies committed entries for all channels.
+"""Implements the node's Raft state machine, which applies committed log entries for all replication
+channels.
 
-Entries become visible in this order: the state changes, the database is written, the rows are
-cached, and waiting readers are woken. This module also writes checkpoints, hashes the state, and
-announces applied configuration. It must not depend on Raft's roles, MySQL's protocol, or who reads.
+Applying entries changes the state in memory, writes the database, caches the new binlog events, and
+wakes waiting readers, in this order. The changes of all channels go into one database write, and
+all channels' states are saved together; see decisions/0027-channels.md. The module also hashes the
+state and announces configuration changes. It must not depend on Raft roles, the MySQL protocol, or
+who reads.
 
-Each channel is read through a `ChannelLog`. The changes that one run of entries makes to all
-channels are one write. There is one applied index, and all checkpoints are written together; see
-decisions/0027-channels.md.
-
-The steady path (`try_apply_on_fast_path`, `deliver_fast_path_batches`, `flush`) handles the usual
-event batch. It produces the same state and rows, but defers the write, and serves waiting dumps
-without waking a task.
+For an ordinary batch of binlog events, `try_apply_on_fast_path` and `deliver_fast_path_batches`
+give the same result faster, by deferring the database write and sending to replicas without a task
+switch.
 """
 
 from collections import deque
@@ -57,12 +56,14 @@ from kingbus.state.steady_batches import AppliedEventBatch, try_apply_batch_fast
 from kingbus.storage.state_store import StateDatabaseWrite
 
 CHECKPOINT_BYTES: Final = 64 << 20
-"""The relay state is saved (a checkpoint) at the latest after this many bytes were applied. A
-restart applies that much again in a fraction of a second.
+"""The relay's in-memory state is saved to the database at the latest after this many bytes of Raft
+log entries. A restart must apply the entries since the last save again, which takes a fraction of a
+second.
 """
 CHECKPOINT_ENTRIES: Final = 8192
-"""The relay state is saved (a checkpoint) at the latest after this many Raft log entries. Applying
-a small entry again after a restart takes about 0.1 ms.
+"""The relay's in-memory state is saved to the database at the latest after this many Raft log
+entries. A restart must apply the entries since the last save again, at about 0.1 ms for a small
+entry.
 """
 REPLAY_READ_BYTES: Final = 4 << 20
 """When a node starts, it applies the Raft log entries after its last saved state again. It reads
@@ -70,16 +71,17 @@ those entries this many bytes at a time.
 """
 
 COST_BYTES_PER_USER: Final = 600
-"""Each user adds this many bytes to the estimated cost of applying a Raft log entry that begins a
-binlog file; see `estimate_apply_cost`.
+"""Applying a Raft log entry that starts a new binlog file checks all user accounts.
+`estimate_apply_cost` counts that work like this many bytes of log data per account.
 """
 COST_BYTES_PER_GTID_INTERVAL: Final = 64
-"""Each interval of the executed GTID set adds this many bytes to the estimated cost of applying a
-Raft log entry that begins a binlog file. An interval has 16 bytes and is handled four times.
+"""Applying a Raft log entry that starts a new binlog file processes the executed GTID set four
+times. `estimate_apply_cost` counts that work like this many bytes of log data per 16-byte GTID
+interval.
 """
 HEAVY_INTERVALS: Final = PACKED_FROM_BYTES // 16
-"""With this many intervals in the executed GTID set, the work for a new binlog file is spread over
-several iterations of the event loop.
+"""If the executed GTID set has at least this many intervals, compressing and saving it at the start
+of a binlog file is spread over several event loop iterations, so that the node stays responsive.
 """
 FILE_START_COST_BYTES_MIN: Final = 256 << 10
 CACHED_STATE_HASHES_MAX: Final = 64
@@ -112,7 +114,9 @@ _log = get_logger("replication")
 
 
 class RelayLoadError(KingbusError):
-    """The database and the log of this node do not fit together."""
+    """The node cannot load its state at startup, because its state database and its Raft log are
+    inconsistent with each other.
+    """
 
     hint = REPLACE_MEMBER_ADVICE
 
@@ -166,24 +170,26 @@ class RelayStateMachine:
         self._changed = Broadcast()
         self._state_store = database
         self._log = log
-        # These are the replication channels as of the last check, kept to notice when one is added.
+        # The names and numbers of the replication channels as last seen in the cluster state, kept
+        # to notice when a channel is added.
         self._followed: Mapping[str, int] = {}
         self._applied = state.index
-        # These are the numbers of the named replication channels that have changed since their
-        # state was last saved.
+        # The numbers of the replication channels, other than the default channel, whose state has
+        # changed since it was last saved to the database.
         self._unsaved: set[int] = set()
         self._bytes_since_checkpoint = 0
         self._entries_since_checkpoint = 0
-        # This caches the extra cost of starting a binlog file, with the number of files at which
-        # the cost was computed.
+        # A cache for `estimate_apply_cost`: the number of binlog files when it was filled, and the
+        # estimated extra work, in bytes, of starting a new binlog file.
         self._start_bytes = -1, 0
         self._postponed: deque[Callable[[], None]] = deque()
-        # These are the requested hashes of the relay state by Raft log index. A hash is empty until
-        # its entry is applied.
+        # The hashes of this node's state that callers have requested in order to compare nodes, by
+        # Raft log index. A hash is an empty string until that index has been applied.
         self._digests: dict[int, str] = {}
         self._digest_made = Broadcast()
-        # This holds each channel's newest batch of events that was applied on the fast path but not
-        # yet handed to readers.
+        # For each replication channel, the newest batch of binlog events that
+        # `try_apply_on_fast_path` has applied and that has not yet been delivered to waiting
+        # replicas.
         self._unserved: dict[ChannelLog, AppliedEventBatch] = {}
         self._is_installing = False
 
@@ -196,12 +202,12 @@ class RelayStateMachine:
         runner: ThreadRunner,
         files: EntryFileLocator | None = None,
     ) -> "RelayStateMachine":
-        """Restore the relays as of the stored applied index. This call blocks while it reads up to
-        64 MiB of log.
+        """At startup, restore the state of all replication channels: load the last saved state from
+        the database, and apply the later Raft log entries again in memory. This call blocks while
+        it reads up to 64 MiB of log.
 
-        The state is loaded from the checkpoint, and later entries are applied again in memory only.
-        Without `files`, packets are always read before they are sent. Raises RelayLoadError,
-        UnknownStateVersionError and the log's own errors.
+        `files` lets binlog events be sent to replicas straight from disk. Raises RelayLoadError,
+        UnknownStateVersionError and storage errors.
         """
         record, applied = database.checkpoint(0), database.applied()
         if record is None:
@@ -223,9 +229,11 @@ class RelayStateMachine:
         return relays
 
     def _load_channels(self) -> None:
-        """Load the named replication channels from their saved states.
+        """At startup, load the saved state of each replication channel other than the default
+        channel.
 
-        No log entries have to be applied again, because all channels' states are saved together.
+        All channels' states are saved together, so they need no catching up with the default
+        channel.
         """
         for number in self._state_store.named_channels():
             record = self._state_store.checkpoint(number)
@@ -250,8 +258,8 @@ class RelayStateMachine:
 
     @property
     def state(self) -> RelayState:
-        """The default channel's state, which also holds the cluster-wide data such as members and
-        users.
+        """The state of the default replication channel, which also holds the cluster-wide data such
+        as members and users.
         """
         return self.default.state
 
@@ -285,10 +293,11 @@ class RelayStateMachine:
                 self._update_channels_after_entry(channel, entry.index, run)
 
     def _route_entry(self, entry: Entry) -> tuple[ChannelLog, tuple[Command, memoryview] | None]:
-        """Decode an entry, and return the channel that applies it together with its command.
+        """Decode a Raft log entry, and return the replication channel that must apply it, together
+        with the entry's command and MySQL packets.
 
-        The command is None if the entry has none or its channel does not exist. A removed channel
-        may have many such entries.
+        Return the default channel and None if the entry has no valid command, or belongs to a
+        channel that has been removed.
         """
         decoded = _decode_entry(entry)
         number = get_command_channel(decoded[0]) if decoded is not None else 0
@@ -317,10 +326,10 @@ class RelayStateMachine:
         return self._applied
 
     def apply(self, batch: AppliedBatch) -> None:
-        """Apply committed entries, on the event loop and without waiting for a disk.
+        """Apply committed Raft log entries, on the event loop and without waiting for a disk sync.
 
-        The order matters: the rows are written to the database before anything in them becomes
-        visible, so no reader meets a row that is missing or not yet truncated.
+        The metadata of new binlog events is written to the database before readers are woken, so
+        that no reader finds missing or outdated metadata.
         """
         if not batch.entries:
             return
@@ -333,9 +342,9 @@ class RelayStateMachine:
             removes = decoded is not None and decoded[0].HasField("channel_removal")
             holds = bool(run.applied) if removes else part.has_row_changes
             if holds and decoded is not None and _may_delete_rows(channel.state, decoded[0]):
-                # Start a new write for this entry, because a write deletes before it puts. A crash
-                # may leave only the first of the two writes, so the first must be complete by
-                # itself.
+                # This Raft log entry may delete database rows, so write the collected changes
+                # first: within one write, deletions run before insertions. That first write must be
+                # consistent by itself, because a crash may prevent the next.
                 self._write_changes(run, batch.members)
                 run = PendingWrite()
                 part = run.get_write_for_channel(channel.state.channel)
@@ -358,11 +367,11 @@ class RelayStateMachine:
             self.notify_config_watchers()
 
     def try_apply_on_fast_path(self, entry: Entry) -> bool:
-        """Apply a Raft log entry with one ordinary batch of binlog events on the fast path,
-        deferring the database write.
+        """Apply a Raft log entry that holds an ordinary batch of binlog events, faster than `apply`
+        because the database write is deferred.
 
-        Returns False, with nothing changed, if the entry needs `apply`. Call this only while the
-        database may be written, and call `deliver_fast_path_batches` afterwards.
+        Return False, with nothing changed, if the caller must use `apply` instead. Call this only
+        while the database may be written, and call `deliver_fast_path_batches` afterwards.
         """
         index, size = entry.index, len(entry.data)
         if (
@@ -423,11 +432,12 @@ class RelayStateMachine:
         return False
 
     def estimate_apply_cost(self, entry: Entry) -> int:
-        """Estimate the cost of applying an entry, as a number of bytes to process.
+        """Estimate the work of applying a Raft log entry, expressed as a number of bytes to
+        process.
 
-        The cost is usually the entry's size. An entry that begins a binlog file costs more if the
-        executed GTID set is large, because that set is encoded, hashed, compressed and stored for
-        each file. It also costs more if there are many users, all of which are checked.
+        The estimate is usually the entry's size. An entry that starts a binlog file costs more if
+        the executed GTID set is large, because that set is encoded, hashed, compressed and stored
+        for each file, or if there are many user accounts, which are all checked.
         """
         states = [channel.state for channel in self.channels.values()]
         files = sum(state.names_used.count for state in states)
@@ -545,7 +555,9 @@ class RelayStateMachine:
 
     @property
     def has_postponed(self) -> bool:
-        """Whether `apply` has left work for later iterations of the event loop."""
+        """Whether applying Raft log entries has postponed slow work, such as compressing a large
+        GTID set, that `run_one_postponed_task` must still do.
+        """
         return bool(self._postponed)
 
     def run_one_postponed_task(self) -> None:
@@ -570,8 +582,9 @@ class RelayStateMachine:
         )
 
     def _build_checkpoints(self) -> tuple[StateRecord, dict[int, StateRecord]]:
-        """Serialize the state of the default replication channel, and of each named channel that
-        has changed since it was last saved.
+        """Serialize the in-memory state for saving to the database. Return the default replication
+        channel's record, and by channel number the records of the other channels that have changed
+        since the last save.
         """
         own = self.state.to_record()
         if len(self.channels) > 1:
@@ -590,8 +603,8 @@ class RelayStateMachine:
     # The following methods replace the state with a Raft snapshot from the leader.
 
     def begin_snapshot_install(self) -> None:
-        """Cancel the readers of all channels, because a snapshot is about to replace this node's
-        data. Reads fail until `install` is called.
+        """Cancel the binlog readers of all replication channels, because a Raft snapshot from the
+        leader is about to replace this node's data. Reads fail until `install` is called.
         """
         self._is_installing = True
         for channel in self.channels.values():
@@ -625,9 +638,11 @@ class RelayStateMachine:
 
 
 def _may_delete_rows(state: RelayState, command: Command) -> bool:
-    """Return whether applying the command may delete database rows.
+    """Return whether applying this Raft log command may delete metadata rows from the node's
+    database.
 
-    A batch of binlog events does so only after an operator has accepted a GTID gap.
+    A batch of binlog events can do so only after an operator has accepted that some GTIDs are
+    missing from the binlog.
     """
     is_batch = command.WhichOneof("kind") == "event_batch"
     return not is_batch or bool(state.accepted_gap)
@@ -642,8 +657,8 @@ def _apply_entry(
         return
     command, packets = decoded
     changes = state.apply(entry.index, command, packet_bytes=len(packets))
-    # Do not log commands that were already applied, because after a snapshot a channel's state may
-    # be ahead of the log by any number of entries.
+    # Log an ignored Raft command, unless it was ignored as already applied. That case is normal
+    # after installing a snapshot, in which a channel's state may be ahead of the log.
     if not changes.is_accepted and changes.reason != ALREADY_APPLIED:
         kind = command.WhichOneof("kind")
         _log.info("ignored a command", index=entry.index, kind=kind, reason=changes.reason)
@@ -657,13 +672,15 @@ def _apply_entry(
 
 
 def _decode_entry(entry: Entry) -> tuple[Command, memoryview] | None:
-    """Decode an entry's command and packets, or return None if the entry has no valid command."""
+    """Decode a Raft log entry into its command and the MySQL packets with its binlog events. Return
+    None for an empty entry, a membership change or a malformed command.
+    """
     if entry.type is not EntryType.NORMAL or not entry.data:
         return None
     try:
         return decode(entry.data)
     except MalformedCommandError as error:
-        # Skipping the malformed entry is safe, because its bytes are the same on every node and so
-        # all nodes skip it.
+        # Skipping a malformed Raft log entry keeps the nodes consistent, because every node has the
+        # same bytes and skips the entry too.
         _log.error("ignored an entry", index=entry.index, reason=str(error))
         return None

@@ -1,8 +1,9 @@
-"""Gives readers access to one event batch: its packets, its events and their transactions.
+"""Gives readers access to the MySQL packets, binlog events and transactions in one batch of events
+from the Raft log.
 
-Offsets are computed with numpy, and only when they are needed, so a batch that is only forwarded
-costs almost nothing. Several readers share one object, which never changes. This module must not
-depend on readers, sockets or files.
+Offsets are computed with numpy and only on demand, so a batch that is only forwarded to a replica
+costs almost nothing. Several readers share one immutable object. This module must not depend on
+readers, sockets or files.
 """
 
 from bisect import bisect_left
@@ -32,8 +33,8 @@ those transactions.
 
 
 class TransactionReceiveTimes(NamedTuple):
-    """For each transaction of a batch, the time at which the relay received it, and the batch's
-    `caught_up_time` (see `EventBatch`).
+    """Two arrays with an item for each transaction in a batch of binlog events: the time at which
+    the relay received the transaction, and the `EventBatch.caught_up_time` that was stored with it.
     """
 
     received: Int64Array
@@ -52,8 +53,8 @@ class ServedBatch:
         """
         self.data = data
         self.size = len(data) + int.from_bytes(data[:LENGTH_PREFIX_BYTES], "little")
-        """The batch's size in memory after parsing. The first batch of a binlog file may have large
-        metadata.
+        """The estimated bytes of memory that this batch of binlog events takes in the cache. Its
+        metadata, which can be large at the start of a binlog file, counts twice: raw and parsed.
         """
         self._parts: tuple[EventBatch, memoryview] | None = None
         self.make_receipts: Callable[[], TransactionReceiveTimes] | None = None
@@ -70,7 +71,10 @@ class ServedBatch:
     def from_merged_entries(
         cls, meta: EventBatch, packets: bytes, receipts: Callable[[], TransactionReceiveTimes]
     ) -> "ServedBatch":
-        """Create one batch from the joined metadata and packets of several entries."""
+        """Create one batch of binlog events from the merged metadata and the concatenated MySQL
+        packets of several Raft log entries. `receipts` returns the times at which its transactions
+        were received.
+        """
         batch = cls.from_decoded_entry(b"", meta, memoryview(packets))
         batch.size = len(packets) + len(meta.packet_offsets)
         batch.make_receipts = receipts
@@ -93,7 +97,9 @@ class ServedBatch:
 
     @cached_property
     def offsets(self) -> Int64Array:
-        """The offset of each packet, followed by the offset of the end of the last packet."""
+        """The byte offset of each MySQL packet in `packets`, followed by the offset at which the
+        last packet ends.
+        """
         offsets = np.empty(self.count + 1, dtype=np.int64)
         offsets[:-1] = np.frombuffer(self.batch_metadata.packet_offsets, "<u4")
         offsets[-1] = len(self.packets)
@@ -115,8 +121,8 @@ class ServedBatch:
         return continues
 
     def fits_semi_sync_header(self, packet: int) -> bool:
-        """Return whether a packet holds a whole event and has space for the two bytes of a
-        semi-sync header.
+        """Return whether the MySQL packet with index `packet` holds a whole binlog event, and would
+        stay below the 16 MiB packet limit with the two-byte semi-sync header added.
         """
         length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER_BYTES
         return (
@@ -125,23 +131,23 @@ class ServedBatch:
         )
 
     def event_continues_after(self, packet: int) -> bool:
-        """Return whether a packet's event continues in the next packet, in this batch or the
-        next.
+        """Return whether the MySQL packet with index `packet` has the maximum size of 16 MiB, which
+        means that its binlog event continues in the following packet.
         """
         length = int(self.offsets[packet + 1] - self.offsets[packet]) - PACKET_HEADER_BYTES
         return length == PACKET_PAYLOAD_MAX
 
     def next_event_packet(self, packet: int) -> int:
-        """Return the next packet after `packet` that begins an event, or the number of packets if
-        there is none.
+        """Return the index of the first MySQL packet after `packet` that begins a binlog event, or
+        the batch's packet count if there is no such packet.
         """
         begins = np.flatnonzero(self.begins_event[packet + 1 :])
         return packet + 1 + int(begins[0]) if len(begins) else self.count
 
     @cached_property
     def begins_event(self) -> npt.NDArray[np.bool_]:
-        """For each packet, whether it begins an event. In such a packet, a zero byte precedes the
-        event.
+        """For each MySQL packet of the batch, whether it begins a binlog event instead of
+        continuing a large event. In such a packet, the OK byte (0x00) precedes the event.
         """
         return ~self._continuation_mask
 
@@ -164,20 +170,26 @@ class ServedBatch:
         return np.asarray(end - whole, dtype=np.int64)
 
     def sequence_of(self, packet: int) -> int:
-        """Return the stored sequence id of a packet, or -1 if the batch does not record it."""
+        """Return the MySQL protocol sequence id with which the packet at index `packet` is stored,
+        or -1 if the batch's metadata does not record sequence ids.
+        """
         if not self.batch_metadata.HasField("first_sequence"):
             return -1
         return (self.batch_metadata.first_sequence + packet) & 0xFF
 
     def _continues_event(self, packet: int) -> bool:
-        """Return whether this packet continues an event, without examining all packets."""
+        """Return whether the MySQL packet at index `packet` continues a large binlog event. This is
+        cheaper than `_continuation_mask`, which examines all packets of the batch.
+        """
         if packet == 0:
             return self.batch_metadata.begins_in_event
         length = int(self.offsets[packet] - self.offsets[packet - 1]) - PACKET_HEADER_BYTES
         return length == PACKET_PAYLOAD_MAX
 
     def position_of(self, packet: int) -> int:
-        """Return the binlog position of the event that begins with this packet."""
+        """Return the binlog position of the event that begins in the batch's MySQL packet with
+        index `packet`.
+        """
         assert not self._continuation_mask[packet]
         return int(self._positions[packet])
 
@@ -192,21 +204,23 @@ class ServedBatch:
         return int(self._positions[0])
 
     def find_packet_at_position(self, position: int) -> int | None:
-        """Return the number of the packet that begins the event at this binlog position, or
-        None.
+        """Return the index of the MySQL packet in which the event at the binlog `position` begins,
+        or None if no event of this batch begins there.
         """
         found = np.flatnonzero((self._positions == position) & ~self._continuation_mask)
         return int(found[0]) if len(found) else None
 
     def event(self, packet: int) -> memoryview:
-        """Return the bytes of the event in a packet, which must contain the whole event."""
+        """Return the bytes of the binlog event in the MySQL packet with index `packet`. That packet
+        must contain the whole event.
+        """
         start, end = int(self.offsets[packet]), int(self.offsets[packet + 1])
         assert not self._continues_event(packet) and end - start < PACKET_PAYLOAD_MAX
         return self.packets[start + PACKET_HEADER_BYTES + 1 : end]
 
     def event_type(self, packet: int) -> int:
-        """Return the type of the event that begins with this packet, or -1 if the packet continues
-        an event.
+        """Return the type code of the binlog event that begins in the MySQL packet with index
+        `packet`, or -1 if that packet continues a large event.
         """
         if self._continues_event(packet):
             return -1
@@ -215,7 +229,9 @@ class ServedBatch:
 
     @cached_property
     def event_types(self) -> npt.NDArray[np.uint8]:
-        """The type of the event that begins with each packet; meaningless for continuations."""
+        """For each MySQL packet of the batch, the type code of the binlog event that begins in it.
+        The value is meaningless for a packet that continues a large event.
+        """
         places = np.minimum(
             self.offsets[:-1] + PACKET_HEADER_BYTES + 1 + EVENT_TYPE_OFFSET, len(self.packets) - 1
         )
@@ -238,8 +254,8 @@ class ServedBatch:
         )
 
     def read_integers_at(self, places: Int64Array, size: int) -> Int64Array:
-        """Read a little-endian integer of `size` bytes, at most seven, at each offset in
-        `places`.
+        """Read a little-endian integer of `size` bytes (at most seven) at each byte offset in
+        `places` within this batch's MySQL packets, and return the integers as an array.
         """
         data = np.frombuffer(self.packets, np.uint8)
         found = data.take(places, mode="clip").astype(np.int64)
@@ -252,15 +268,15 @@ class ServedBatch:
         return int(self._positions[self.transaction_packets].searchsorted(position))
 
     def transaction_before(self, packet: int) -> tuple[bytes, str, int] | None:
-        """Return the UUID, tag and number of the last transaction that begins before this packet,
-        or None.
+        """Return the GTID, as (UUID, tag, number), of the last transaction in this batch that
+        begins before the MySQL packet with index `packet`, or None if there is none.
         """
         return self.last_transaction if packet == self.count else self._transaction_before(packet)
 
     @cached_property
     def last_transaction(self) -> tuple[bytes, str, int] | None:
-        """The UUID, tag and number of the batch's last transaction, cached because every reader
-        needs them.
+        """The GTID, as (UUID, tag, number), of the last transaction that begins in this batch of
+        binlog events, or None. It is cached because every replica's stream needs it.
         """
         return self._transaction_before(self.count)
 
@@ -289,18 +305,20 @@ class ServedBatch:
         return runs
 
     def gtids_before(self, packet: int) -> GtidSet:
-        """Return the GTID set of the transactions that begin before this packet."""
+        """Return the GTID set of this batch's transactions that begin before the MySQL packet with
+        index `packet`.
+        """
         return gtid_set_from_ranges(self.list_gtid_ranges_before(packet))
 
     def split_into_send_and_skip_ranges(
         self, first: int, last: int, excluded: SkippedGtids, *, skipping: bool
     ) -> list[PacketRangeToSendOrSkip]:
-        """Split the packets from `first` to `last` - 1 into ranges to send, and ranges to skip as
-        `excluded`.
+        """Split the MySQL packets `first` to `last` - 1 into ranges to send to a replica and ranges
+        to skip, because their transactions' GTIDs are in `excluded`.
 
-        Packets before the first transaction are skipped if `skipping` is set. Packets after a
-        transaction belong to it until the next transaction begins. Adjacent ranges of the same kind
-        are merged.
+        `skipping` says whether the transaction already in progress at `first` is being skipped.
+        Packets between two transactions belong to the earlier transaction. Adjacent ranges of the
+        same kind are merged.
         """
         starts = self.transaction_packets
         spans: list[PacketRangeToSendOrSkip] = []
@@ -333,10 +351,10 @@ class ServedBatch:
 def event_bytes(
     batch: ServedBatch, packets: int, *, only: npt.NDArray[np.bool_] | None = None
 ) -> bytes:
-    """Return the events of the first `packets` packets as they are in the binlog file, without
-    packet headers.
+    """Return the binlog events in the batch's first `packets` MySQL packets as they appear in a
+    binlog file, without packet headers.
 
-    If `only` is given, it selects the packets to include.
+    `only` is an optional boolean mask of the packets to include.
     """
     return bytes(extract_event_bytes(batch, slice(0, packets), only=only))
 
@@ -344,8 +362,8 @@ def event_bytes(
 def extract_event_bytes(
     batch: ServedBatch, packets: slice, *, only: npt.NDArray[np.bool_] | None = None
 ) -> memoryview:
-    """Return the events in a range of packets, without packet headers. `only` selects the packets
-    to include.
+    """Return the binlog events in a slice of the batch's MySQL packets, without packet headers.
+    `only` is an optional boolean mask of the packets to include.
     """
     offsets = batch.offsets[packets.start : packets.stop + 1]
     raw = np.frombuffer(batch.packets, np.uint8)[offsets[0] : offsets[-1]]
@@ -358,8 +376,8 @@ def extract_event_bytes(
 
 
 def event_ends(batch: ServedBatch, packets: int) -> Int64Array:
-    """Return the cumulative number of event bytes at the end of each of the first `packets`
-    packets.
+    """For each of the batch's first `packets` MySQL packets, return the running total of binlog
+    event bytes up to the end of that packet, not counting packet headers.
     """
     sizes = (
         np.diff(batch.offsets[: packets + 1]) - PACKET_HEADER_BYTES - batch.begins_event[:packets]
@@ -370,11 +388,11 @@ def event_ends(batch: ServedBatch, packets: int) -> Int64Array:
 def add_semi_sync_headers(
     packets: bytearray | memoryview, bounds: Int64Array, sequence: int, *, ask: bool
 ) -> npt.NDArray[np.uint8]:
-    """Copy packets for a semi-sync replica: add the two-byte header to each event, and renumber
-    from `sequence`.
+    """Copy MySQL packets for a semi-sync replica, adding the two-byte semi-sync header to each
+    binlog event and assigning sequence ids from `sequence` on.
 
-    `bounds` are the packets' offsets and the end of the last packet. With `ask`, the last event
-    requests an acknowledgement. Each packet must hold one whole event, with space for the two
+    `bounds` has the offset of each packet and the end of the last. With `ask`, the last event
+    requests an acknowledgement. Each packet must hold one whole event, with room for the two extra
     bytes.
     """
     offsets, count = bounds - bounds[0], len(bounds) - 1
@@ -396,8 +414,8 @@ def add_semi_sync_headers(
 def renumber_packets(
     batch: ServedBatch, first: int, last: int, sequence: int
 ) -> npt.NDArray[np.uint8]:
-    """Return a copy of the packets from `first` to `last` - 1, with sequence ids from `sequence`
-    on.
+    """Copy the batch's MySQL packets `first` to `last` - 1, and give them consecutive protocol
+    sequence ids from `sequence` on, as the replica's connection expects.
     """
     offsets = batch.offsets
     start, end = int(offsets[first]), int(offsets[last])
@@ -407,16 +425,17 @@ def renumber_packets(
 
 
 class LargeSemiSyncEvent:
-    """Repacks an event of 16 MiB or more for a semi-sync replica, whose extra header shifts the
-    packet boundaries.
+    """Splits a binlog event of 16 MiB or more into new MySQL packets for a semi-sync replica,
+    because the two-byte semi-sync header shifts all packet boundaries.
 
-    Each packet is assembled before it is sent, so at most one packet is buffered, and a cancelled
-    reader has sent only whole packets.
+    Each packet is completed before it is sent, so at most one packet is buffered, and a cancelled
+    sender never leaves half a packet.
     """
 
     def __init__(self, payload: memoryview) -> None:
-        """Start an event, given the `payload` of its first stored packet, including the initial
-        zero byte.
+        """Start repacking a binlog event of 16 MiB or more for a semi-sync replica. `payload` is
+        the event's first MySQL packet payload, including the leading OK byte, and gives the event's
+        size.
         """
         size_at = 1 + EVENT_SIZE_OFFSET
         size = int.from_bytes(payload[size_at : size_at + 4], "little")
@@ -425,8 +444,8 @@ class LargeSemiSyncEvent:
         self._part = bytearray(PACKET_HEADER_BYTES) + bytes((0, SEMI_SYNC_MAGIC, 0))
 
     def repack_stored_payload(self, payload: memoryview) -> Iterator[bytearray]:
-        """Add a stored packet's payload, and yield the packets that it completes, without sequence
-        ids.
+        """Add the next `payload` of a large binlog event, and yield each MySQL packet for the
+        semi-sync replica that is now complete. The caller must fill in the sequence ids.
         """
         while not self.is_done:
             length = min(PACKET_PAYLOAD_MAX, self._left)

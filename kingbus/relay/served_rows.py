@@ -1,8 +1,8 @@
-"""The types that all readers of the applied log share: rows, limits, a cache of batches, and
-errors.
+"""Defines the interfaces, metadata types, caches and errors that all readers of the relay's binlog
+share.
 
-This module must not depend on where rows and packets come from: `channel_log.ChannelLog` reads the
-node's stores.
+This module must not depend on where the binlog events are stored; `channel_log.ChannelLog` reads
+them from the node's disk.
 """
 
 from bisect import bisect_left
@@ -36,8 +36,8 @@ SHARED_BYTES: Final = 16 << 20
 other readers share so that each batch is read from disk only once.
 """
 READER_THREADS_MAX: Final = 8
-"""The maximum number of threads that read the log at the same time. More would only queue at the
-disk.
+"""The maximum number of threads on a node that read binlog data at the same time. More threads
+would only queue at the disk.
 """
 
 _T = TypeVar("_T")
@@ -57,10 +57,11 @@ class PacketFile(Protocol):
     def length(self) -> int: ...
 
     def opened(self, *, may_block: bool) -> AbstractContextManager[tuple[int, int]]:
-        """Open the file, and yield its descriptor and the offset of the packets. This method is
-        thread-safe.
+        """Open the file that holds the MySQL packets, and yield its file descriptor and the
+        packets' byte offset. This method is thread-safe.
 
-        Raises KingbusErrors, and BlockingIOError if the call would block and `may_block` is false.
+        Raises KingbusError if the file is purged or unreadable, and BlockingIOError if the call
+        would block and `may_block` is false.
         """
         ...
 
@@ -72,13 +73,15 @@ class PurgedWhileReadingError(KingbusError):
 
 
 class SnapshotInstallingError(KingbusError):
-    """A snapshot is replacing all data of this node, so nothing can be read."""
+    """The binlog cannot be read, because a Raft snapshot from the leader is replacing all data on
+    this node.
+    """
 
     hint = "Ask another node, or this one again in a moment."
 
 
 class ChannelRemovedError(KingbusError):
-    """The channel that is being read was removed."""
+    """The replication channel whose binlog was being read has been removed from the cluster."""
 
 
 def _return_no_summary() -> None:
@@ -87,32 +90,32 @@ def _return_no_summary() -> None:
 
 @dataclass(frozen=True, slots=True)
 class IndexedBatchMetadata:
-    """The metadata of one batch of binlog events, which is either a single Raft log entry or a span
-    of merged small entries.
+    """The metadata (binlog positions, GTIDs) of a batch of binlog events, with the Raft log `index`
+    at which the events are stored.
 
-    The `index` of a span is that of its last entry.
+    If the batch is merged from several small log entries, `index` is that of the last entry.
     """
 
     index: int
     batch_row: BatchRow
     _: KW_ONLY
     merged_from_index: int = 0
-    """The index of the first Raft log entry if this row covers several merged entries, and
-    otherwise 0.
+    """If this batch of binlog events is merged from several Raft log entries, the index of the
+    first of them, and otherwise 0.
     """
     entries: Sequence[int] = field(default=(), compare=False)
-    """The indexes of all Raft log entries that were merged into this row, if no stored summary
-    lists them yet.
+    """The indexes of the Raft log entries from which this batch of binlog events is merged. It is
+    empty for a single entry, or if the indexes can be looked up in the database.
     """
     has_only_whole_transactions: bool = field(default=False, compare=False)
-    """Whether the stored summary of these Raft log entries says that they neither begin nor end
-    inside a transaction.
+    """Whether this batch of binlog events is known to neither begin nor end in the middle of a
+    transaction.
     """
     contents: Callable[[], BinlogContentSummary | None] = field(
         default=_return_no_summary, compare=False
     )
-    """A thread-safe function that returns the stored summary of the tables and statements in these
-    entries, or None if there is no summary.
+    """A thread-safe function that returns the summary of the tables and SQL statements in this
+    batch of binlog events, by which a search can skip the batch, or None if no summary is stored.
     """
 
     @property
@@ -124,8 +127,8 @@ class IndexedBatchMetadata:
 
 
 FileSummaryLoader = Callable[[], tuple[GtidSet, BinlogContentSummary | None]]
-"""A thread-safe function that returns a whole binlog file's GTID set and the summary of its
-contents.
+"""A thread-safe function that returns a whole binlog file's GTID set and a summary of its tables
+and SQL statements, by which a search can skip the file.
 """
 
 
@@ -197,8 +200,8 @@ def decode_cached_gtid_set(encoded: bytes) -> GtidSet:
 def clip_row_to_visible_end(
     row: IndexedBatchMetadata, visible: ReadableBinlogEnd
 ) -> IndexedBatchMetadata:
-    """Return a batch's metadata without the packets that follow the last complete transaction,
-    which readers must not see.
+    """Return the metadata `row` of a batch of binlog events, shortened if necessary to end at
+    `visible`, the end of the last complete transaction. Readers must not see a partial transaction.
     """
     if row.index != visible.index or row.batch_row.packets <= visible.packets:
         return row
@@ -213,8 +216,8 @@ def clip_row_to_visible_end(
 def truncate_row_at_position(
     row: IndexedBatchMetadata, batch: ServedBatch, position: int
 ) -> IndexedBatchMetadata:
-    """Return a batch's metadata as if the batch ended at this binlog position, which must be the
-    start of an event or the end of the batch.
+    """Return a copy of the metadata `row` of a batch of binlog events, shortened to end at the
+    binlog `position`. That position must be the start of an event or the end of the batch.
     """
     packet = batch.find_packet_at_position(position)
     cut = BatchRow()
@@ -290,10 +293,10 @@ class SharedBatchCache:
         self._reading: dict[BatchKey, trio.Event] = {}
 
     async def read(self, key: BatchKey, load: Callable[[], Awaitable[ServedBatch]]) -> ServedBatch:
-        """Return a batch from the cache, or else load it with `load` and cache it.
+        """Return a batch of binlog events from the cache, or else read it with `load` and cache it.
 
-        Other tasks that want the same batch wait for that load. They load the batch themselves only
-        if the load failed or the batch is too large to be cached.
+        Other tasks that want the same batch wait for that read. They read the batch themselves only
+        if the read failed or the batch is too large to be cached.
         """
         while (batch := self.get(key)) is None:
             if (reading := self._reading.get(key)) is not None:
@@ -317,8 +320,9 @@ class SharedBatchCache:
         return batch
 
     def put(self, key: BatchKey, batch: ServedBatch) -> None:
-        # A large batch is not cached, because it would evict all others. It has few packets and is
-        # decoded quickly.
+        # Do not cache a batch of binlog events that exceeds a quarter of the cache, because it
+        # would evict many others. Such a batch consists of few large packets and is quick to decode
+        # again.
         if key in self._batches or batch.size > self._bytes_max // 4:
             return
         self._batches[key] = batch

@@ -1,11 +1,13 @@
-"""The relay's part of snapshots: creates them for the start of the log, and installs them.
+"""Creates and installs the Raft snapshots of the relay's state.
 
-A snapshot holds no binlog bytes. For each channel it is the relay state just before the first file
-that is still held; everything after that is sent as ordinary entries. The log begins where the
-oldest of these files does, and a channel ignores entries that its state already contains. A channel
-without a file has its current state. The state for a snapshot is stored when a file begins; see
-`RelayState.rebuild_state_at_oldest_file`. `storage/snapshot_files.py` describes the steps of an
-installation. The node performs them; the steps for database and readers are here.
+A snapshot contains no binlog events. For each replication channel it has the state just before the
+oldest stored binlog file, or the current state if there is no file; the events follow as ordinary
+Raft log entries. The log begins with the oldest file of any channel, so a channel ignores entries
+that its state already includes. The needed state is saved whenever a binlog file begins; see
+`RelayState.rebuild_state_at_oldest_file`.
+
+`storage/snapshot_files.py` describes the steps of an installation. This module performs those that
+concern the database and binlog readers.
 """
 
 from collections.abc import Callable
@@ -54,9 +56,10 @@ class RelaySnapshots:
 
     @property
     def first_index(self) -> int:
-        """The first log entry that is still needed, which begins the oldest stored binlog file.
+        """The index of the oldest Raft log entry that must be kept, which is the start of the
+        oldest stored binlog file.
 
-        It is 1 as long as no file was purged and no channel removed.
+        The value is 1 as long as no binlog file was purged and no replication channel removed.
         """
         firsts, removed = self._list_oldest_files(), self._relays.state.removed_channels
         removed_at = removed.index if removed is not None else 0
@@ -101,7 +104,9 @@ class RelaySnapshots:
         return state.rebuild_state_at_oldest_file(start)
 
     def check_snapshot(self, snapshot: Snapshot) -> None:
-        """Raise a KingbusError if this snapshot cannot be installed."""
+        """Check that a Raft snapshot from the leader can be decoded and is consistent, before it is
+        installed. Raises KingbusError otherwise.
+        """
         _decode_snapshot(snapshot)
 
     async def begin(self, snapshot: Snapshot) -> None:
@@ -142,8 +147,8 @@ class RelaySnapshots:
         try:
             await self._runner(keep, start)
         except DiskFullError as error:
-            # Only warn about the full disk and let the purge go ahead, because the purge frees
-            # space.
+            # If the disk is too full to save the `log-start` file, only warn. The binlog purge that
+            # asked for this save must go ahead, because it frees disk space.
             _log.warning(
                 "cannot save the log-start file, so until the next purge a lost database cannot "
                 "be rebuilt",

@@ -33,8 +33,8 @@ class StoredPackets:
         entry = self._entry
         try:
             with entry.opened(may_block=may_block) as (fd, start, length):
-                # The MySQL packets are at the end of the entry's data, so skip the metadata before
-                # them.
+                # A Raft log entry's data consists of metadata followed by the MySQL packets, so
+                # compute how many bytes of metadata to skip.
                 before = length - self.length
                 if before <= 0:
                     raise CorruptRecordError(

@@ -26,12 +26,13 @@ from kingbus.relay.served_rows import (
 from kingbus.state.contents import copy_protobuf_message
 
 ROWS_AT_FIRST, ROWS_AT_ONCE = 8, 256
-"""A scan of a binlog file fetches the metadata of few batches in its first read, and of more in
-later reads. Many scans are short: an export starts a new scan every few megabytes.
+"""A scan of a binlog file fetches the metadata of ROWS_AT_FIRST batches of events in its first
+query, and of ROWS_AT_ONCE in later queries. The first query is small because many scans end after a
+few megabytes.
 """
 STEP_BYTES: Final = 1 << 20
-"""The bytes read in one step, which is a few milliseconds of work. A reader can be cancelled
-between steps.
+"""A binlog search or export reads about this many bytes in one step, which is a few milliseconds of
+work. It can be cancelled between steps.
 """
 
 RowFilterPredicate = Callable[[GtidSet, BinlogContentSummary | None], bool]
@@ -72,8 +73,8 @@ class FileWalk:
         """Create an iterator over the binlog file's batches of events that starts with the batch
         containing `position`, or with an earlier batch.
         """
-        # Seek only in a file of the local log, because an archived file can only be read from its
-        # beginning.
+        # Look up the start position only if the binlog file is stored on this node, because an
+        # archived file can only be read from its beginning.
         is_held = file.first_index < ARCHIVED_ROW_INDEX_BASE
         row = await log.find_row(file, position, joined=True) if is_held and position else None
         return cls(log, file, first=0 if row is None else row.first, end=end)
@@ -100,7 +101,7 @@ class FileWalk:
             self._last_index = self._first - 1
             if (
                 file.first_index >= ARCHIVED_ROW_INDEX_BASE
-            ):  # Open an archived file, which is read in order.
+            ):  # An archived binlog file can only be read from its start.
                 self._last_index = file.first_index - 1
                 await log.read_start(file)
         rows = await log.read_rows(self._last_index, self._limit, join_after=self._last_index)
@@ -173,23 +174,25 @@ class FilteredWalk:
         first: int = 0,
         position: int = 0,
     ) -> None:
-        """Prepare to iterate over the binlog files. Without `end`, the iteration stops after the
-        transaction that is now the last complete one.
+        """Prepare to scan the binlog `files` for the batches of events that the predicate `needs`
+        selects. Without `end`, the scan stops after the newest transaction that is complete at this
+        moment.
         """
         self._log = log
         self._needs = needs
         self._end = end or (log.state.visible.file, log.state.visible.position)
         self._files = deque(file for file in files if file.ordinal <= self._end[0])
-        # Copy the open binlog file's metadata, so that a later purge of the file's beginning is
-        # noticed.
+        # Copy the metadata of the newest binlog file, which is still being modified. Otherwise the
+        # scan would not notice if the file's beginning is purged before it is read.
         if self._files:
             self._files.append(copy_protobuf_message(self._files.pop()))
         self._first, self._position = first, position
         self._walk: FileWalk | None = None
-        # This flag says whether the reader needed the previous batch of events, whose last
-        # transaction may continue.
+        # Whether the scan's filter selected the previous batch of binlog events. If so, a batch
+        # that continues its last transaction is read too.
         self._is_taken = False
-        # This is the total size of the binlog files that have been finished, for progress reports.
+        # The number of bytes that this scan has covered in earlier binlog files, for progress
+        # reports. It starts negative to discount the bytes before the start position.
         self._before = -position
         self.progress = ScanProgress(
             read=0, size=sum(map(self._get_file_end_position, self._files)) - position
@@ -218,7 +221,9 @@ class FilteredWalk:
         )
 
     def skip_to_next_file(self) -> None:
-        """Skip the rest of the current file, and continue with the next file."""
+        """Make the scan skip the rest of the current binlog file and continue with the next
+        file.
+        """
         self._before += self._get_file_end_position(self._files.popleft())
         self._walk, self._first, self._position, self._is_taken = None, 0, 0, False
         self._update_progress(self._before)

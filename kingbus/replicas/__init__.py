@@ -1,13 +1,12 @@
-"""Serves replicas and other clients of the binary log.
-
+"""Serves the binlog to replicas and other MySQL clients.
 | module | contains |
 |---|---|
-| `server/` | the listener, and each client's login and commands |
-| `dump/` | where a dump starts, and what it sends |
-| `proxy/` | statements that are passed on to the source |
-| `nodes/` | which node each replica should use |
-| `wire/` | the bytes of a connection |
-| `connections` | the open connections |
-| `attempts` | the addresses from which replicas were refused |
-| `replica_acks` | semi-sync acknowledgements of replicas |
+| `server/` | the listening socket, and each client's login and commands |
+| `dump/` | the stream of binlog events to one replica |
+| `proxy/` | SQL statements that are forwarded to the source |
+| `nodes/` | which relay node each replica should connect to |
+| `wire/` | socket I/O, TLS and compression |
+| `connections` | the list of open connections |
+| `attempts` | whether each client address's last login was refused |
+| `replica_acks` | semi-sync acknowledgements from replicas |
 """

@@ -1,6 +1,7 @@
-"""Records, for each client address, whether the last attempt of a replica to attach was refused.
+"""Records, for each client IP address, whether a replica's last attempt to connect to the relay was
+refused.
 
-A replica that cannot log in never sends its uuid, so only its address is known.
+Attempts are kept by address, because a replica that cannot log in never sends its server UUID.
 """
 
 from collections import OrderedDict
@@ -15,8 +16,8 @@ nodes.
 
 
 class ReplicaAttachAttempt(NamedTuple):
-    """A replica's attempt to attach. The attempt has an age instead of a time, because the clocks
-    of members may differ.
+    """A replica's attempt to connect to the relay from `address`, and whether it was refused. The
+    time is given as an age in seconds, because the relay nodes' clocks may differ.
     """
 
     address: str
@@ -33,14 +34,18 @@ class AttachAttempts:
         self._last: OrderedDict[str, tuple[float, bool]] = OrderedDict()
 
     def record_attempt(self, address: str, *, is_refused: bool, now: float) -> None:
-        """Record that a replica's login was refused, or that its dump has begun."""
+        """Record the outcome of the latest connection attempt from a client address: either the
+        replica was refused, or it has begun to receive the binlog.
+        """
         self._last.pop(address, None)
         self._last[address] = now, is_refused
         if len(self._last) > REMEMBERED_ADDRESSES_MAX:
             self._last.popitem(last=False)
 
     def list_latest_attempts(self, now: float) -> list[ReplicaAttachAttempt]:
-        """Return the last attempt of each address."""
+        """Return the latest connection attempt from each client address, with its age at the time
+        `now` and whether the replica was refused.
+        """
         return [
             ReplicaAttachAttempt(address, round(now - at, 3), is_refused)
             for address, (at, is_refused) in self._last.items()
@@ -48,8 +53,8 @@ class AttachAttempts:
 
 
 def merge_latest_attempts(attempts: Iterable[ReplicaAttachAttempt]) -> list[ReplicaAttachAttempt]:
-    """Merge the attempts of several listeners into the last attempt of each address, newest
-    first.
+    """Merge the replica connection attempts that several relay listeners have recorded, and return
+    the latest attempt from each client address, newest first.
     """
     found: dict[str, ReplicaAttachAttempt] = {}
     for each in sorted(attempts, key=lambda each: each.seconds_ago):

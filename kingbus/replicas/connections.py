@@ -1,8 +1,9 @@
-"""The open connections of a binlog server, and the dumps on them.
+"""Tracks the client connections of the relay's MySQL listener, and the binlog dumps (event streams
+to replicas) that run on them.
 
-Owns thread ids, the state of each connection, KILL, and the data for status pages. A new dump of a
-replica ends its older one, as in MySQL's kill_zombie_dump_threads: replicas are the same if their
-UUIDs are equal or, if neither has one, their server ids.
+The module assigns thread ids, implements KILL, and supplies the data for status pages. As in
+MySQL's kill_zombie_dump_threads, a replica's new dump ends its older dump. Replicas are identified
+by server UUID or, if they have none, by server id.
 """
 
 import math
@@ -27,25 +28,28 @@ from kingbus.state.identity import derive_server_identity
 from kingbus.texts import escape_and_truncate
 
 INFO_CHARACTERS_MAX = 1024
-"""The limit for a statement's text in SHOW PROCESSLIST."""
+"""The maximum number of characters of a statement that SHOW PROCESSLIST displays in its Info
+column.
+"""
 ENDED_DUMPS_MAX = 4096
-"""The most ended dumps that are remembered until `pop_ended_dumps` collects them, which happens
-every few seconds. A limit is needed because clients choose their own uuids.
+"""The maximum number of disconnected replicas that are remembered until `pop_ended_dumps` collects
+them, every few seconds. Without a limit, a client could fill the memory by reconnecting with ever
+new UUIDs.
 """
 
 SLEEP, QUERY, CONNECT = "Sleep", "Query", "Connect"
 """Values of the Command column of SHOW PROCESSLIST."""
 
 _RemainingBytes: TypeAlias = tuple[int | None, int | None]
-"""Two byte counts for a binlog file: from its start to the end of the log that replicas can read,
-and how much more can be written before the file is purged.
+"""Two byte counts for a binlog file, each None if unknown: the bytes from the file's start to the
+newest readable event, and the bytes that the relay can still receive before it purges the file.
 """
 
 
 @dataclass(slots=True, kw_only=True)
 class RunningDump:
-    """The state of one running binlog dump: the request, the progress, and the cancel scope that
-    ends the dump.
+    """The state of one running binlog dump (the stream of events to a replica): the replica's
+    request, its progress, and the cancel scope that ends the stream.
     """
 
     request: DumpRequest
@@ -55,9 +59,11 @@ class RunningDump:
     is_replaced_by_newer_dump: bool = False
     is_ended_by_purge: bool = False
     refused: MySQLError | None = None
-    """The error that ends the dump because its user has lost the right to replicate."""
+    """The MySQL error to send to the replica if its binlog stream is ended because its user account
+    may no longer replicate, or None.
+    """
     failure: MySQLError | None = None
-    """The error with which the dump has ended, if any."""
+    """The MySQL error with which this replica's binlog stream was refused or ended, or None."""
     # This is the binlog file and the number of bytes sent when the dump was last found reading a
     # purged file. If both are the same at the next check, the dump hangs and is ended.
     progress_in_purged_file: tuple[str, int] | None = None
@@ -68,11 +74,14 @@ class RunningDump:
     """
 
     def lag_seconds(self, now: float) -> float:
-        """Return the age of the oldest transaction that the replica lacks. Call only if it lags."""
+        """Return the replica's lag in seconds, which is the age of the oldest transaction that it
+        has not received. Call this only if the replica is behind.
+        """
         progress = self.progress
         if progress.unsent_time:
             return max(0.0, now - progress.unsent_time)
-        # The dump has not begun to send the transaction, or a heartbeat is stuck in a full socket.
+        # No timestamp of an unsent event is known, because sending has not begun or the socket is
+        # full. Count the lag from when the replica was first seen behind at this position.
         place = progress.file, progress.position
         if self.lag_first_seen is None or self.lag_first_seen[0] != place:
             self.lag_first_seen = place, now
@@ -80,23 +89,27 @@ class RunningDump:
 
     @property
     def acknowledged(self) -> tuple[str, int]:
-        """The binlog file and position that the semi-sync replica acknowledged last. The file has
-        the name under which the relay serves it, as in `progress`.
+        """The last binlog file name and position that this semi-sync replica has acknowledged. If
+        the client is shown renumbered file names, the name is converted back to the relay's own
+        name.
         """
         names, acks = self.request.rising_names, self.acks
         return names().served_name(acks.file) if names else acks.file, acks.position
 
     @property
     def metrics_label(self) -> str:
-        """The replica's name in metrics."""
+        """The label that identifies this replica in metrics: its server UUID, or `server id N` if
+        it has none.
+        """
         return self.request.replica_uuid or f"server id {self.request.server_id}"
 
     @property
     def key(self) -> tuple[str, object] | None:
-        """The value that identifies the replica across its dumps, or None for an anonymous client.
+        """The value by which a reconnecting replica is recognized, so that its old binlog stream
+        can be ended. None for a client without UUID and server id.
 
-        The key includes the end of a point-in-time recovery, because a server that is being
-        recovered may have the uuid of the server that was backed up.
+        The value includes the target position of a point-in-time recovery, because a restored
+        server may have the same UUID as the live server that was backed up.
         """
         request = self.request
         if request.replica_uuid:
@@ -106,7 +119,9 @@ class RunningDump:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaStatus:
-    """One attached replica as `/binlog/server/status` shows it. Unknown values are None."""
+    """The position, lag and connection details of one connected replica, as the admin API route
+    `/binlog/server/status` shows them. Unknown values are None.
+    """
 
     uuid: str
     server_id: int
@@ -129,14 +144,17 @@ class ReplicaStatus:
     tls: str = ""
     """The connection's TLS version; empty without TLS."""
     seen_as: str = ""
-    """The name under which the relay remembers which files this replica still needs: the replica's
-    uuid, or a substitute if it has none.
+    """The identifier under which the relay records the binlog files that this replica still needs,
+    in order to delay purging them. It is the replica's server UUID, or a substitute derived from
+    its server id.
     """
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Connection:
-    """One client connection, from accept to close. Cancel its scope to end it."""
+    """The state of one MySQL client connection to the relay. Cancelling its trio cancel scope
+    `scope` closes the connection.
+    """
 
     thread_id: int
     host: str
@@ -154,20 +172,21 @@ class Connection:
     command_started_at: float = 0.0
     is_server_stopping: bool = False
     end: LogEnd | None = None
-    """The point at which the binlog ends for this client. It is set only for the user of a
-    point-in-time recovery.
+    """The binlog position after which this client gets no more events. It is set only if the client
+    logged in with the temporary account of a point-in-time recovery.
     """
     killed: "Connection | None" = None
     """Another user's connection that this connection has killed. It is kept until the KILL is
     written to the audit log.
     """
     kill_source_query: Callable[[], Awaitable[None]] | None = None
-    """A function that ends this connection's running statement on the source. It is set only if the
-    connection's statements are passed on to the source.
+    """A function that kills the statement that this connection is running on the source, for KILL
+    QUERY. It is set only if the relay forwards this client's statements to the source.
     """
     kill_query_target: "Connection | None" = None
-    """The target of this connection's KILL QUERY. The target's `kill_source_query` must be called
-    before the KILL is answered.
+    """The connection whose statement, forwarded to the source, this client has asked to stop with
+    KILL QUERY. That connection's `kill_source_query` must be called before this client gets its
+    reply.
     """
 
     def set_current_command(self, command: str, *, now: float, info: str = "") -> None:
@@ -181,7 +200,9 @@ class Connection:
 
 
 class ConnectionRegistry:
-    """All connections of one binlog server."""
+    """Tracks all open client connections of one MySQL listener of the relay, for SHOW PROCESSLIST,
+    KILL and the status of replicas.
+    """
 
     def __init__(
         self,
@@ -190,13 +211,15 @@ class ConnectionRegistry:
         clock: Callable[[], float] = time.time,
         first_thread_id: int = 0,
     ) -> None:
-        """Create an empty registry. `first_thread_id` keeps the ids of several registries apart."""
+        """Start with no client connections. Thread ids are assigned from `first_thread_id` + 1 on,
+        so that the listeners of different replication channels can use separate id ranges.
+        """
         self._properties = properties
         self._clock = clock
         self._started_at = clock()
         self._connections: dict[int, Connection] = {}
-        # Ended dumps wait here, by replica uuid and with their end time, until `pop_ended_dumps`
-        # collects them.
+        # The recently disconnected replicas by UUID, each with the time of the disconnect, kept
+        # until `pop_ended_dumps` collects them.
         self._left: dict[str, tuple[float, ReplicaDisconnect]] = {}
         self._last_thread_id = first_thread_id
         self._empty = trio.Event()
@@ -227,12 +250,14 @@ class ConnectionRegistry:
         return connection
 
     def skip_thread_ids(self, count: int) -> None:
-        """Advance the thread id counter by `count`, so that those ids are not given out."""
+        """Skip the next `count` MySQL thread ids, so that no new client connection is assigned one
+        of them.
+        """
         self._last_thread_id += count
 
     def adopt_connection(self, connection: Connection) -> bool:
-        """Take over a connection from the binlog server of another replication channel. Return
-        False if the connection's thread id is already in use here.
+        """Register a client connection that was accepted by another replication channel's listener
+        and now belongs to this channel. Return False if its thread id is already in use here.
         """
         if connection.thread_id in self._connections:
             return False
@@ -242,18 +267,20 @@ class ConnectionRegistry:
         return True
 
     def remove(self, connection: Connection) -> None:
-        """Forget a connection that was closed."""
+        """Remove a closed client connection from the list of open connections."""
         del self._connections[connection.thread_id]
         if not self._connections:
             self._empty.set()
 
     async def wait_empty(self) -> None:
-        """Wait until no connection is open."""
+        """Wait until all client connections of this listener are closed."""
         while self._connections:
             await self._empty.wait()
 
     def begin_dump(self, connection: Connection, dump: RunningDump) -> None:
-        """Register a dump on this connection, and cancel older dumps of the same replica."""
+        """Register that a replica has started a binlog dump on this connection. Cancel any older
+        dump of the same replica, as MySQL does when a replica reconnects.
+        """
         for other in self:
             if dump.key is None or other.dump is None or other is connection:
                 continue
@@ -265,24 +292,29 @@ class ConnectionRegistry:
         connection.set_current_command(kind, now=self._clock())
 
     def end_dump(self, connection: Connection) -> None:
-        """Record that the dump on this connection has ended."""
+        """Record that the binlog stream to the replica on this connection has ended, and remember
+        the binlog file that the replica had reached.
+        """
         dump, connection.dump = connection.dump, None
         if dump is not None:
             self._record_departure(connection, dump)
 
     def refuse_dump(self, connection: Connection, request: DumpRequest, error: MySQLError) -> None:
-        """Record that a dump was refused before it began, so that the refusal can be reported."""
+        """Record that a replica's request for the binlog was refused with `error` before any event
+        was sent, so that the refusal can be shown to the operator.
+        """
         dump = RunningDump(request=request, progress=DumpProgress(), failure=error)
         self._record_departure(connection, dump)
 
     def _record_departure(self, connection: Connection, dump: RunningDump) -> None:
         request = dump.request
         if connection.end is not None or request.non_blocking:
-            # Recoveries and non-blocking clients do not reconnect, so their departure is not
-            # recorded.
+            # Do not record the disconnect of a server in a point-in-time recovery, or of a client
+            # that stops at the end of the binlog, because neither is expected to reconnect.
             return
-        # Refusals are recorded only for identified replicas. All runs of `mysqlbinlog` share one
-        # name, and a replica whose dump was replaced is still attached.
+        # Record a refusal only for a client that is a database server or sent a UUID, because
+        # `mysqlbinlog` runs cannot be told apart. Also ignore a stream that the same replica has
+        # replaced by reconnecting.
         is_identified = (
             request.is_server or bool(request.replica_uuid)
         ) and not dump.is_replaced_by_newer_dump
@@ -296,16 +328,18 @@ class ConnectionRegistry:
             is_server=request.is_server,
         )
         if not left.file and not left.refusal:
-            return  # The dump neither read a file nor was refused, so there is nothing to report.
+            # The replica never reached a binlog file and was not refused, so record nothing.
+            return
         self._left[left.replica] = self._clock(), left
         if len(self._left) > ENDED_DUMPS_MAX:
             del self._left[next(iter(self._left))]
 
     def end_dumps_in_purged_files(self, is_held: Callable[[str], bool]) -> None:
-        """End dumps that hang while reading a purged file, whose disk space they keep in use.
+        """Disconnect replicas that are stalled in a purged binlog file, because they keep its disk
+        space in use. `is_held` returns whether a file is still stored.
 
-        Call this periodically. A dump that still sends notices the purge by itself, so only those
-        are ended that have sent nothing since the last call.
+        Call this periodically. Only a replica that was sent nothing since the last call is
+        disconnected; an active stream notices the purge by itself.
         """
         for connection in self:
             dump = connection.dump
@@ -320,7 +354,9 @@ class ConnectionRegistry:
             dump.progress_in_purged_file = at
 
     def end_unauthorized_dumps(self, refusal: Callable[[Connection], MySQLError | None]) -> None:
-        """End the dumps whose users may no longer replicate."""
+        """End the binlog stream of each replica whose user account may no longer replicate.
+        `refusal` returns the MySQL error to send on such a connection, and None for any other.
+        """
         for connection in self:
             if connection.dump is None or connection.dump.refused is not None:
                 continue
@@ -331,7 +367,9 @@ class ConnectionRegistry:
     # The following methods provide the data for SQL statements, metrics and status pages.
 
     def semi_sync_dumps(self) -> dict[str, RunningDump]:
-        """Return the dumps that use semi-sync, keyed by the replica's name in metrics."""
+        """Return the running binlog streams of all semi-sync replicas, keyed by each replica's
+        metrics label (its UUID or server id).
+        """
         dumps = (connection.dump for connection in self)
         return {
             dump.metrics_label: dump
@@ -340,7 +378,9 @@ class ConnectionRegistry:
         }
 
     def unacknowledged_bytes(self, label: str) -> float:
-        """Return how many bytes of the log the replica has not acknowledged, or NaN if unknown."""
+        """Return how many binlog bytes the semi-sync replica with this metrics `label` has not yet
+        acknowledged, or NaN if unknown.
+        """
         dump = self.semi_sync_dumps().get(label)
         if dump is None:
             return math.nan
@@ -350,23 +390,26 @@ class ConnectionRegistry:
 
     @property
     def channel_name(self) -> str:
-        """The name of the channel that is served; empty for the default channel."""
+        """The name of the replication channel whose binlog these connections read, or an empty
+        string for the default channel.
+        """
         return self._properties.channel_name
 
     def semi_sync_clients(self) -> int:
-        """Return the number of dumps that use semi-sync."""
+        """Return the number of connected replicas that use semi-sync replication."""
         return len(self.semi_sync_dumps())
 
     def acknowledged(self) -> dict[str, tuple[str, int]]:
-        """Return the file and position that each semi-sync replica acknowledged last.
+        """Return the last binlog file and position that each semi-sync replica has acknowledged,
+        keyed by the replica's UUID or server id.
 
         The file name is empty until the replica's first acknowledgement.
         """
         return {label: dump.acknowledged for label, dump in self.semi_sync_dumps().items()}
 
     def uptime_seconds(self) -> int:
-        """Return the seconds since the node started to serve, which is when this registry was
-        created.
+        """Return the uptime of the relay's MySQL listener in seconds, counted from the creation of
+        this object.
         """
         return int(self._clock() - self._started_at)
 
@@ -402,8 +445,8 @@ class ConnectionRegistry:
         return sorted(found, key=lambda replica: replica.server_id)
 
     def forwards_queries_to_source(self, thread_id: int) -> bool:
-        """Return whether the statements of the connection with this id are passed on to the
-        source.
+        """Return whether the client with this thread id logged in with an account whose SQL
+        statements the relay forwards to the source server.
         """
         connection = self._connections.get(thread_id)
         return bool(
@@ -413,10 +456,11 @@ class ConnectionRegistry:
         )
 
     def kill(self, thread_id: int, *, by: Session, query_only: bool) -> None:
-        """Perform KILL: end a connection, or with `query_only` only its statement.
+        """Execute the KILL statement of the session `by`: close the connection `thread_id`, or with
+        `query_only` stop only its statement.
 
-        Raises MySQL's error 1094 for an unknown id, 1095 if the caller may not kill another user's
-        connection, and 1317 if the caller kills its own connection.
+        Raises MySQL error 1094 for an unknown id, 1095 if the session may not kill another user's
+        connection, and 1317 if it kills its own connection.
         """
         connection = self._connections.get(thread_id)
         if connection is None:
@@ -437,8 +481,11 @@ class ConnectionRegistry:
             own.killed = connection
 
     def replicas(self) -> Sequence[ReplicaStatus]:
-        """Return the status of the replica of each running dump."""
-        # Cache the byte counts for each file, because many replicas read the same few files.
+        """Return the position, lag and connection details of each replica that is currently
+        receiving the binlog.
+        """
+        # Compute the distances to the binlog's end and to the next purge only once per binlog file,
+        # because many replicas read the same few files.
         found: dict[tuple[int, str], _RemainingBytes] = {}
 
         def left_from(properties: ServerProperties, file: str) -> _RemainingBytes:
@@ -457,19 +504,21 @@ class ConnectionRegistry:
         ]
 
     def iter_replica_files(self) -> Iterator[tuple[str, str]]:
-        """Yield the replica uuid and current file of each running dump, faster than `replicas`."""
+        """Yield the UUID of each connected replica and the binlog file that it is reading. This is
+        cheaper than building the full status with `replicas`.
+        """
         for uuid, _, dump in self._iter_replica_dumps():
             yield uuid, dump.progress.file
 
     def pop_ended_dumps(self) -> list[ReplicaDisconnect]:
-        """Return and forget the dumps that ended since the last call, keeping each replica's last
-        dump.
+        """Return and forget the records of the replicas that were disconnected or refused since the
+        last call. Only the latest record of each replica is included.
         """
         left, self._left, now = self._left, {}, self._clock()
         return [replace(each, seconds_ago=max(0.0, now - at)) for at, each in left.values()]
 
     def iter_replica_hosts(self) -> Iterator[tuple[str, str]]:
-        """Yield the uuid and host of each replica that has a running dump."""
+        """Yield the UUID and host name of each replica that is currently receiving the binlog."""
         for uuid, connection, _ in self._iter_replica_dumps():
             yield uuid, _replica_host(connection)
 
@@ -482,19 +531,20 @@ class ConnectionRegistry:
                 yield connection.secured.valid_until, _replica_host(connection)
 
     def _iter_replica_dumps(self) -> Iterator[tuple[str, Connection, RunningDump]]:
-        """Yield the uuid, connection and dump of each attached replica, except servers that are in
-        a point-in-time recovery.
+        """Yield the UUID, connection and binlog stream of each connected replica, except restored
+        servers that are replaying the binlog for a point-in-time recovery.
         """
         for connection in self:
             if connection.dump is not None and connection.end is None:
                 yield self._replica_identity(connection.dump), connection, connection.dump
 
     def _replica_identity(self, dump: RunningDump) -> str:
-        """Return the identity under which purging tracks the dump's replica, normally its uuid.
+        """Return the identifier under which the relay records the binlog files that this replica
+        still needs, normally its server UUID.
 
-        MariaDB replicas have no uuid and get the same substitute as a MariaDB source. Other
-        programs do not, because a program with the source's server id would be mistaken for the
-        source.
+        A MariaDB replica has no UUID, so one is derived from its server id, as for a MariaDB
+        source. A client that is not a database server gets the text `server id N` instead, so that
+        it cannot be mistaken for the source.
         """
         request = dump.request
         if request.replica_uuid or self._properties.flavor != MARIADB or not request.server_id:
@@ -537,8 +587,8 @@ class ConnectionRegistry:
             uuid=dump.request.replica_uuid,
             server_id=dump.request.server_id,
             host=_replica_host(connection),
-            # Report only the registered port, never the client socket's port, because commands
-            # connect to this address as a database server.
+            # Report the port that the replica announced (`report_port`), never its TCP client port,
+            # because kingbus commands connect to the replica's MySQL server at this address.
             port=registered.port if registered is not None else 0,
             state=progress.state,
             connect_time=connection.connected_at,
@@ -572,8 +622,8 @@ def _replica_host(connection: Connection) -> str:
 
 
 def _bytes_to_visible_end(properties: ServerProperties, file: str) -> int | None:
-    """Return the number of binlog bytes from the start of `file` to the end of the log that
-    replicas can read, or None if unknown.
+    """Return the number of binlog bytes from the start of `file` to the end of the newest complete
+    transaction, or None if the file is unknown.
     """
     end = properties.visible_position()
     if end is None or not file:
@@ -589,7 +639,8 @@ def _bytes_to_visible_end(properties: ServerProperties, file: str) -> int | None
 
 
 def _lag_bytes(bytes_from_file: int | None, position: int) -> int | None:
-    """Return how many bytes a replica at `position` has yet to read. `bytes_from_file` is the
-    distance from the start of the replica's file to the end of the log.
+    """Return a replica's lag in binlog bytes, or None if unknown. `position` is its position in its
+    current binlog file, and `bytes_from_file` is the distance from that file's start to the newest
+    event.
     """
     return None if bytes_from_file is None else max(0, bytes_from_file - position)

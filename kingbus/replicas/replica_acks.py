@@ -1,7 +1,8 @@
-"""Reads the acknowledgements that a semi-sync replica sends during a dump.
+"""Parses the acknowledgements that a semi-sync replica sends while it receives the binlog from the
+relay.
 
-Nothing waits for them, because the relay's own majority makes transactions durable. They are only
-shown in status and metrics. Packets that are not acknowledgements are ignored, as by a MySQL
+They are used only for status and metrics. No commit waits for them, because a transaction is
+durable once a majority of the relay nodes has stored it. Other packets are ignored, as by a MySQL
 source.
 """
 
@@ -12,14 +13,16 @@ from kingbus.binlog.semi_sync import SEMI_SYNC_MAGIC
 from kingbus.mysql.packet import HEADER_SIZE
 
 ACK_PACKET_BYTES_MAX: Final = 1024
-"""The largest acknowledgement: a position, and a file name that MySQL limits to 512 bytes."""
-_ACK_FILE_NAME_OFFSET: Final = 9  # The file name follows the magic byte and the 8-byte position.
+"""The maximum size of a semi-sync acknowledgement packet from a replica. It holds only a binlog
+position and a file name, which MySQL limits to 512 bytes.
+"""
+# In a semi-sync ACK, the binlog file name follows the magic byte and the 8-byte position.
+_ACK_FILE_NAME_OFFSET: Final = 9
 
 
 class ReplicaAcks:
-    """The acknowledgements of one dump.
-
-    The replica has everything up to `file` and `position` on its disk.
+    """Parses and counts one semi-sync replica's acknowledgements. `file` and `position` are the
+    last binlog position that the replica has acknowledged.
     """
 
     __slots__ = ("_buffer", "_is_lost", "count", "file", "position")
@@ -32,8 +35,9 @@ class ReplicaAcks:
         self._is_lost = False
 
     def receive(self, data: bytes | bytearray) -> None:
-        """Parse bytes from the replica. After a packet too long for an acknowledgement, ignore all
-        input.
+        """Parse bytes received from a semi-sync replica, and record the binlog position of each
+        complete acknowledgement. After a packet that is too long to be an acknowledgement, all
+        further input is ignored.
         """
         if self._is_lost:
             return
@@ -48,7 +52,7 @@ class ReplicaAcks:
                 return
             number, payload = buffer[3], bytes(buffer[HEADER_SIZE:end])
             del buffer[:end]
-            if number == 0:  # Accept only packets with sequence number 0, as a MySQL source does.
+            if number == 0:  # Like a MySQL source, accept a semi-sync ACK only with sequence id 0.
                 self._record_ack_packet(payload)
 
     def _record_ack_packet(self, payload: bytes) -> None:

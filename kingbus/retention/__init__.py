@@ -1,9 +1,8 @@
-"""What is purged from the log, and which replicas still need it.
-
+"""Purges old binlog files from the relay, and tracks which files the replicas still need.
 | module | contains |
 |---|---|
-| `purger`, `growth` | keeping the log within its reserve, and how fast it grows |
-| `replica_tracker` | what the members tell each other about replicas |
-| `protocols` | what is needed from above |
-| `replica_needs`, `departures` | where each replica was last seen, and how its dump ended |
+| `purger`, `growth` | purging to stay within `reserve-data-size`, and the binlog's growth rate |
+| `replica_tracker` | the exchange of replica positions between nodes |
+| `protocols` | the interfaces that this package needs from other packages |
+| `replica_needs`, `departures` | each replica's last known binlog file, and why it disconnected |
 """

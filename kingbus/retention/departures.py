@@ -1,5 +1,5 @@
-"""Describes how a replica's dump ended: in which file, and whether with an error that stops the
-replica.
+"""Describes a replica's disconnect: which binlog file it had reached, and whether it got an error
+that stops its replication.
 """
 
 from dataclasses import dataclass
@@ -11,8 +11,8 @@ REFUSAL_PURGED: Final = "purged"
 REFUSAL_REPLICA_AHEAD: Final = "ahead"
 REFUSAL_OTHER: Final = "other"
 REPLICA_REFUSAL_REASONS: Final = ("", REFUSAL_PURGED, REFUSAL_REPLICA_AHEAD, REFUSAL_OTHER)
-"""The reasons for refusing a replica. Members exchange indexes into this tuple, so only append to
-it.
+"""The reasons for which a replica was stopped with error 1236, with "" for none. Relay nodes
+exchange indexes into this tuple, so only append to it.
 """
 
 _FATAL_BINLOG_ERROR_CODE: Final = 1236

@@ -1,5 +1,5 @@
-"""Estimates how fast a node's log grows, from samples of its disk usage. This module does no
-I/O.
+"""Estimates how fast the binlog stored on a node grows, from samples of its disk usage. This module
+does no I/O.
 """
 
 from collections import deque
@@ -9,14 +9,14 @@ from kingbus.state.retention import NodeDiskUsage
 
 SAMPLE_INTERVAL_SECONDS: Final = 10.0
 SAMPLES: Final = 60
-"""The number of samples of the log's growth. They cover ten minutes: long enough to span pauses
-between batch jobs, and short enough to be current.
+"""The number of disk usage samples from which the binlog's growth rate is estimated. They cover ten
+minutes, which spans pauses between batch jobs but is still current.
 """
 
 
 class LogGrowthEstimator:
-    """Tracks the log's average growth rate over the last minutes. Times are seconds of a monotonic
-    clock.
+    """Estimates the stored binlog's average growth rate over the last ten minutes. Times are
+    seconds of a monotonic clock.
     """
 
     def __init__(self) -> None:
@@ -50,8 +50,8 @@ class LogGrowthEstimator:
         return len(self._samples) == SAMPLES
 
     def estimate_seconds_to_grow(self, size: int, now: float) -> float | None:
-        """Estimate the seconds until the log has grown by `size` bytes, or return None if the rate
-        is unknown or 0.
+        """Estimate the seconds until the stored binlog takes `size` more bytes on disk, or return
+        None if its growth rate is unknown or 0.
         """
         if not self._samples or now - self._samples[0][0] < SAMPLE_INTERVAL_SECONDS:
             return None

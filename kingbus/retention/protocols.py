@@ -1,4 +1,6 @@
-"""The interfaces that the retention package needs from the layers above it."""
+"""Defines the interfaces through which the binlog purging code accesses replication channels and
+calls other relay nodes.
+"""
 
 from collections.abc import Awaitable, Iterable
 from typing import Protocol
@@ -10,8 +12,8 @@ from kingbus.state.relay_state import RelayState
 
 
 class Channel(Protocol):
-    """The part of a replication channel that purging needs. The default channel has the number
-    0.
+    """The interface to a replication channel that is needed to purge its binlog files. The default
+    channel has the number 0.
     """
 
     @property
@@ -25,21 +27,21 @@ class Channel(Protocol):
         ...
 
     def end_dumps_in_purged_files(self) -> None:
-        """End the dumps that are reading purged files."""
+        """Disconnect the replicas that are stalled in a binlog file which has been purged."""
 
     def read_format_description(self, file: FileRow, /) -> Awaitable[bytes]:
         """Read the FORMAT_DESCRIPTION event of a stored binlog file."""
         ...
 
     def wait_for_new_events(self, visible: ReadableBinlogEnd, /) -> Awaitable[None]:
-        """Wait until the channel has received another complete transaction, that is, until its
-        readable end differs from `visible`.
+        """Wait until the replication channel has received a complete transaction beyond the binlog
+        position `visible`.
         """
         ...
 
 
 class MemberCallReply(Protocol):
-    """Another member's answer to a call."""
+    """The status code and body with which another relay node has answered an RPC."""
 
     @property
     def status(self) -> int: ...
@@ -48,7 +50,7 @@ class MemberCallReply(Protocol):
 
 
 class MemberCalls(Protocol):
-    """The part of the transport that makes calls to other members."""
+    """The interface for making RPCs to the other nodes of the relay cluster."""
 
     async def call(
         self,
@@ -62,7 +64,9 @@ class MemberCalls(Protocol):
 
 
 def find_channel_by_number(channels: Iterable[Channel], number: int) -> Channel:
-    """Find the channel with this number. Raises ChannelRemovedError if there is none."""
+    """Return the replication channel with this `number`. Raises ChannelRemovedError if there is
+    none.
+    """
     found = next((each for each in channels if each.number == number), None)
     if found is None:
         raise ChannelRemovedError("the channel was removed from the cluster")

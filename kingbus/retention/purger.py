@@ -1,21 +1,14 @@
-"""Keeps the log within its reserve: every node measures its disk usage, and the leader purges.
+"""Purges old binlog files so that every node stays within its configured disk space
+(`reserve-data-size`).
 
-This module schedules the checks, exchanges disk usage between members, and proposes `Purge`
-commands. `state/retention.py` decides what is purged, the relay state applies the command, and the
-node truncates the log. This module must not depend on how the log is stored, or on who serves
+Every node regularly measures its disk usage and records its replicas' positions. The Raft leader
+collects both from all nodes, checks one to ten times a second whether to purge, and proposes
+`Purge` commands; `state/retention.py` chooses the files. For a node that does not answer or is
+still catching up, the leader applies the smallest announced `reserve-data-size` to its own log.
+
+The beginning of a quiet or small replication channel's current binlog file may be purged too; see
+decisions/0027-channels.md. This module must not depend on how the log is stored, or on who serves
 replicas.
-
-Every node measures its database and records attached replicas, once a second while the log grows
-and every few seconds otherwise. The leader decides about a purge soon after the log has grown, at
-most ten times a second and at least once a second. It also asks each member for the first log index
-that fits that member's disk and for the replicas that the member has seen, and reports the replicas
-that it knows. For members that do not answer, the smallest announced reserve is applied to the
-leader's own log. The same holds for a member that is catching up, whose own log is not
-representative yet.
-
-All channels are treated alike. If a channel's open file begins before the first index that may
-stay, the file's beginning is cut off, provided that the channel has become quiet or stores little;
-see decisions/0027-channels.md.
 """
 
 import json
@@ -61,12 +54,14 @@ from kingbus.state.retention import (
 _log = log.get_logger("purger")
 
 DISK_POLL_SECONDS: Final = 1.0
-"""The pause between checks of disk usage, and of whether something has to be purged."""
+"""The seconds between checks of the node's disk usage, and of whether binlog files must be
+purged.
+"""
 IDLE_CHECK_SECONDS: Final = 5.0
-"""The pause between measurements of the database's size while no new transaction is visible."""
+"""The seconds between measurements of the node's disk usage while no new transactions arrive."""
 REPLICA_CHECK_SECONDS: Final = 5.0
-"""While nothing is purged, the positions of all replicas are checked only at this interval, because
-there may be a thousand replicas.
+"""The seconds between checks of which binlog file each replica is reading, unless a purge triggers
+one earlier. The check is infrequent because there may be a thousand replicas.
 """
 PURGE_DECISION_PAUSE_SECONDS: Final = 0.1
 """The minimum pause between the leader's checks of whether binlog files must be purged. It is much
@@ -87,7 +82,7 @@ grows by `reserve-data-size`, so that a purge keeps the file's newer events.
 
 
 class UnknownFileError(KingbusError):
-    """The binlog file named in a purge is not stored."""
+    """The binlog file that an operator named in PURGE BINARY LOGS TO is not stored on the relay."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,25 +101,29 @@ class SeenReplica:
 
 
 class DiskUsageMeter(Protocol):
-    """Reports the disk space that the log and the state database take on this node."""
+    """Reports the disk space that the Raft log and the state database take on this node."""
 
     def usage(self) -> NodeDiskUsage:
-        """Return the current disk usage without blocking."""
+        """Return the disk space that this node's Raft log and database use, without blocking. The
+        database's size is that of the last `measure` call.
+        """
         ...
 
     async def measure(self) -> None:
-        """Take the slow measurements, whose results later calls of `usage` return."""
+        """Measure the parts of this node's disk usage that are slow to determine, such as the
+        database's size, for later calls of `usage`.
+        """
         ...
 
 
 class Purger:
-    """Purges old binlog files, by policy and on request. Start `run` in the member's nursery.
+    """Purges old binlog files, automatically according to `policy` and on an operator's request,
+    while this node is the Raft leader. `run` must be running.
 
-    `relay` is the default channel's log, and `channels` returns all channels, the default channel
-    first. `others` returns the ids of the other members. `policy` applies while this node leads.
-    `clock` is the wall clock. `hosts` returns the UUID and host of each replica that is attached to
-    this node. `departures` returns the dumps that have ended here since the last call, with their
-    channels' numbers.
+    `relay` is the default replication channel's binlog, and `channels` returns all channels, the
+    default first. `others` returns the other nodes' ids, and `clock` the Unix time. `hosts` returns
+    the UUID and host of each replica on this node. `departures` returns the replicas that have
+    disconnected since its last call, with their channel numbers.
     """
 
     def __init__(
@@ -159,10 +158,11 @@ class Purger:
         self._policy = policy
         self._clock = clock
         self._calendar = RetentionClock()
-        # This maps each other node to the first Raft log index that fits on its disk.
+        # Maps each other node's id to the oldest Raft log index that it can keep without exceeding
+        # its disk space.
         self._first_needed: dict[int, int] = {}
-        # This holds the `reserve-data-size` that each node has reported directly, because a new
-        # node's value reaches the Raft log much later.
+        # The disk space limit (`reserve-data-size`) that each other node has reported by RPC. It is
+        # used for a new node until its limit is recorded in the Raft log.
         self._reserves: dict[int, int] = {}
         self._has_asked = False
         self._proposing = trio.Lock()
@@ -214,8 +214,8 @@ class Purger:
         return {each.number: each.state.visible for each in self._list_channels()}
 
     async def _wait_for_new_events(self, seen: Mapping[int, ReadableBinlogEnd]) -> None:
-        """Wait until any replication channel's last complete transaction differs from the one
-        recorded in `seen`.
+        """Wait until any replication channel has received a new complete transaction. `seen` has
+        the last known end of each channel's binlog, by channel number.
         """
         channels = self._list_channels()
         if any(each.state.visible != seen.get(each.number) for each in channels):
@@ -233,7 +233,9 @@ class Purger:
                 nursery.start_soon(wait, each)
 
     async def run(self) -> None:
-        """Monitor this node's disk, and purge for the whole cluster while this node leads."""
+        """Monitor this node's disk usage and replicas until cancelled. While this node is the Raft
+        leader, also purge old binlog files for the whole cluster.
+        """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._monitor_disk_and_replicas)
             nursery.start_soon(self.replicas.run)
@@ -268,8 +270,8 @@ class Purger:
             self._has_asked = True
             await trio.sleep(MEMBER_POLL_SECONDS)
             if set(self._others()).difference(self._first_needed, self._relay.state.members):
-                # Ask again without waiting for new transactions, because a node that has not
-                # answered yet may have less disk space than the others.
+                # Some node's disk space limit is still unknown and may be the smallest, so poll the
+                # nodes again right away instead of waiting for new transactions.
                 continue
             with trio.move_on_after(IDLE_MEMBER_POLL_SECONDS - MEMBER_POLL_SECONDS):
                 await self._wait_for_new_events(seen)
@@ -288,8 +290,8 @@ class Purger:
                 await self._wait_for_new_events(seen)
 
     async def _compact_file_names(self) -> None:
-        """Switch channels with many binlog files to storing past file names as numeric ranges, once
-        all nodes support that format.
+        """Make each replication channel that has had many binlog files store their names as number
+        ranges, to save space. This happens only once all nodes' versions support that format.
         """
         members = self._relay.state.members
         for channel in self._list_channels():
@@ -375,7 +377,8 @@ class Purger:
         return decide_automatic_purge(
             channel.state.files,
             reserve_index=self._find_first_retainable_index(),
-            # Purges by age wait until the other members have reported the replicas that they know.
+            # Do not purge binlog files by age until this new leader has asked the other nodes which
+            # files their replicas still need.
             policy=self._policy
             if self._has_asked
             else replace(self._policy, file_age_seconds_max=None),
@@ -418,15 +421,15 @@ class Purger:
                 - usage.count_retained_bytes_from(row.first_index)
             )
             if is_slow and left > 0:
-                # Wait while there is disk space left, because the incomplete transaction may still
-                # end.
+                # The binlog file ends in a partly received transaction. Postpone the purge while
+                # disk space remains, because that transaction may still complete.
                 return
             await self._abandon_transaction(channel)
         cut = Purge(channel=channel.number, first_index=index, description=description)
         await propose_and_apply(self._node, Command(purge=cut))
         if is_empty:
-            # Log no warning, because the file was empty and only its starting index moved, so
-            # nothing was lost.
+            # The binlog file had no events left, so this purge removed nothing and needs no
+            # warning.
             return
         metrics.BINLOG_PURGES.labels("reserve").inc()
         _log.warning(
@@ -437,11 +440,12 @@ class Purger:
         )
 
     def _open_file_fills_reserve(self, channel: Channel, index: int) -> bool:
-        """Return whether the channel's open binlog file alone fills the configured disk space
-        (`reserve-data-size`).
+        """Return whether the binlog file that the replication channel is still receiving takes over
+        a quarter of the disk space for logs, and has events at or after `index`, the oldest Raft
+        log index that may be kept.
 
-        `index` is the first Raft log entry that may stay. An incomplete transaction counts, because
-        if it were dropped the source would send it again and again.
+        A partly received transaction counts, because the source would only send it again if it were
+        dropped.
         """
         row = channel.state.files[-1]
         held = channel.state.next_batch_position - max(row.start_position, row.cut_position)
@@ -504,23 +508,26 @@ class Purger:
     # The following methods handle manual purges, and run on the leader.
 
     async def purge_to(self, name: str, *, channel: int = 0) -> None:
-        """Purge all files before this one, except those that replicas are reading.
+        """Purge all binlog files before the file `name` (PURGE BINARY LOGS TO), except those that
+        connected replicas still need.
 
-        Raises UnknownFileError, and the node's errors if the purge cannot be proposed.
+        Raises UnknownFileError, and KingbusError if the purge cannot be committed.
         """
         async with self._proposing:
             made = await self._decide_purge_to_file(name, channel)
             await self._propose_purge(find_channel_by_number(self._channels(), channel), made)
 
     async def purge_before(self, seconds: float, *, channel: int = 0) -> None:
-        """Purge the files that were completely received before the Unix time `seconds`."""
+        """Purge the binlog files that the relay had completely received before the Unix time
+        `seconds` (PURGE BINARY LOGS BEFORE).
+        """
         async with self._proposing:
             made = await self._decide_purge_before_time(seconds, channel)
             await self._propose_purge(find_channel_by_number(self._channels(), channel), made)
 
     async def would_cut_off(self, target: str | float, *, channel: int = 0) -> list[SeenReplica]:
-        """List the replicas that a purge up to the file `target`, or before the time `target`,
-        would cut off.
+        """List the replicas that would lose binlog files which they still need, if the binlog were
+        purged up to `target`, a file name or a Unix time.
 
         Raises UnknownFileError.
         """
@@ -557,7 +564,9 @@ class Purger:
         return purge_before(of.state.files, seconds, needs, RECENTLY_ATTACHED_SECONDS, now=now)
 
     def seen(self) -> list[SeenReplica]:
-        """List the replicas of all channels that any member has seen, as of the last check."""
+        """List all replicas that any relay node has seen, each with how soon a binlog file that it
+        needs will be purged.
+        """
         self.replicas.record_attached_replicas()
         return [
             each
@@ -576,7 +585,7 @@ class Purger:
         found = []
         for need in self.replicas.list_retention_needs():
             if (need.replica, need.channel) in sources:
-                continue  # This replica has become the source.
+                continue  # This former replica is now the source, so it needs no binlog files.
             held: Sequence[FileRow] = files.get(need.channel) or ()
             is_held = bool(held) and need.index >= held[0].first_index
             left = usage.bytes_until_purge(need.index) if is_held else 0
@@ -597,8 +606,8 @@ class Purger:
         return self._list_retention_needs(channel)
 
     def show(self) -> None:
-        """Update the metrics about retention and about the replicas' distance from being cut
-        off.
+        """Update the metrics about the stored binlog files, and about how soon each replica would
+        lose a file that it needs to a purge.
         """
         self.replicas.record_attached_replicas()
         usage, files = self._get_effective_disk_usage(), self._relay.state.files
@@ -625,8 +634,8 @@ class Purger:
                 name = named[need.channel].name if need.channel else ""
                 labels = (name, need.replica, need.host)
                 if replica.seconds_until_file_purged is not None:
-                    # Report at least one second for a replica that is not cut off, because alerts
-                    # take 0 to mean that its file is purged.
+                    # Report at least one second until the purge while the replica's binlog file
+                    # still exists, because alerts take 0 to mean that it is already purged.
                     seconds = (
                         0.0
                         if replica.needs_purged_file

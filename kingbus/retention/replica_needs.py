@@ -1,14 +1,13 @@
-"""Tracks the binlog files that replicas still need, from where each replica was last seen on any
-node.
+"""Tracks the oldest binlog file that each replica still needs, from where any relay node last saw
+it.
 
-Each node has a small table by replica UUID. When the tables of several nodes are merged, the newest
-entry wins. The leader collects the tables and passes the result on, so every node has all entries,
-and a restart or a change of leader loses nothing. Each node also saves its table in a file, in case
-all nodes restart.
+Each node keeps a list by replica UUID, and when lists are merged, the newest observation wins. The
+Raft leader collects and redistributes the lists, so a restart or a change of leader loses nothing.
+Each node also saves its list to a file, in case all nodes restart.
 
-A replica that an operator has told the cluster to forget stays in the table with a flag, because
-other nodes still know it. A replica that got error 1236 has another flag. This module must not
-depend on how the table is sent or stored, or on what is decided from it.
+A replica that an operator has told the cluster to forget, or that got error 1236, stays listed with
+a flag, so that other nodes learn of it. This module must not depend on how the list is sent, stored
+or used.
 """
 
 import math
@@ -25,12 +24,14 @@ from kingbus.texts import escape_and_truncate
 _log = get_logger("purger")
 
 TRACKED_REPLICAS_MAX: Final = 3000
-"""The maximum number of tracked replicas, so that clients with invented UUIDs cannot fill a node's
-memory, and the table fits into one call.
+"""The maximum number of replicas whose binlog positions are tracked. The limit keeps clients with
+invented UUIDs from filling the memory, and lets the whole list fit into one RPC.
 """
 
 ARCHIVE_READER_NAME: Final = "archive"
-"""The archive's name in the table of replicas. The archive reads the log like a replica."""
+"""The pseudo replica name under which the binlog archiver's position is tracked, so that files not
+yet archived are protected from purging like those that a replica needs.
+"""
 STALE_REPORT_MARGIN_SECONDS: Final = 10.0
 """Nodes exchange how many seconds ago they saw each replica, so network delays make a relayed
 sighting look slightly newer than it is. A sighting must be newer by more than this margin before it
@@ -47,7 +48,7 @@ HOST_CHARACTERS_MAX: Final = 60
 
 @dataclass(slots=True)
 class _ReplicaObservation:
-    index: int  # This is the first Raft log index of the binlog file that the replica is reading.
+    index: int  # The Raft log index at which the replica's current binlog file begins.
     seen_at: float
     host: str = ""
     is_no_longer_tracked: bool = False
@@ -55,13 +56,15 @@ class _ReplicaObservation:
 
 
 class ReplicaPositionTable:
-    """The table of replicas that any node has seen. `clock` is monotonic; nodes exchange ages, not
-    times.
+    """Records the binlog file that each replica was last seen reading on any relay node, to protect
+    that file from purging. `clock` is monotonic, so nodes exchange the age of an observation and
+    not its time.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        # The last observation of each replica is keyed by its UUID and channel number.
+        # The latest known binlog file and state of each replica, keyed by its UUID and replication
+        # channel number.
         self._sights: dict[tuple[str, int], _ReplicaObservation] = {}
 
     def record_attached_replica(
@@ -81,8 +84,8 @@ class ReplicaPositionTable:
         """
         key, now = (need.replica, need.channel), self._clock()
         known, seen_at = self._sights.get(key), now - need.seen_seconds_ago
-        # Move the time of an error 1236 forward, so that it wins over other nodes' reports that the
-        # replica was still attached.
+        # If the replica was stopped with error 1236, date this record slightly later, so that
+        # delayed reports from other nodes that it was still connected do not override it.
         if need.dump_refusal_reason:
             seen_at = min(now, seen_at + REPORT_DELAY_SECONDS)
         if known is None or seen_at >= known.seen_at:
@@ -97,8 +100,8 @@ class ReplicaPositionTable:
             )
 
     def get_needed_log_index(self, replica: str, channel: int) -> int | None:
-        """Return the first log index of the file that a replica was reading, or None if it is
-        unknown or forgotten.
+        """Return the Raft log index at which the oldest binlog file that `replica` needs begins, or
+        None if the replica is unknown or no longer tracked.
         """
         known = self._sights.get((replica, channel))
         return None if known is None or known.is_no_longer_tracked else known.index
@@ -134,11 +137,12 @@ class ReplicaPositionTable:
     def forget_replica(
         self, replica: str, index: int, channel: int = 0, *, seconds_ago: float = 0.0
     ) -> None:
-        """Stop keeping binlog files for a replica that is gone or has become the source, until it
-        connects again.
+        """Stop protecting binlog files for a replica that is gone or has become the source, until
+        it connects again.
 
-        The replica stays in the table with a flag, which spreads to all nodes. Nodes of earlier
-        versions treat it as a replica that reads the file at `index`.
+        The replica stays listed with a flag, so that the other nodes learn of this. Older kingbus
+        versions ignore the flag, and assume that the replica needs the file at Raft log index
+        `index`.
         """
         sight = _ReplicaObservation(index, self._clock() - seconds_ago, is_no_longer_tracked=True)
         self._store_observation((replica, channel), sight)
@@ -167,7 +171,9 @@ class ReplicaPositionTable:
         self._sights = {key: self._sights[key] for key in kept}
 
     def drop_stale_replicas(self, *, unseen_seconds: float, channels: Container[int]) -> None:
-        """Drop replicas that were not seen for this time, or whose channel is not listed."""
+        """Stop tracking the binlog positions of replicas that no node has seen for
+        `unseen_seconds`, or whose replication channel number is not in `channels`.
+        """
         oldest = self._clock() - unseen_seconds
         self._sights = {
             key: sight
@@ -201,9 +207,8 @@ class ReplicaPositionTable:
 
 
 def _sanitize_host(host: str) -> str:
-    """Truncate a host name and reduce it to ASCII.
-
-    Any other character takes six bytes in JSON, and the table must fit into one call.
+    """Truncate a replica's host name and replace its non-ASCII characters, which take six bytes
+    each in JSON, so that the list of all replicas fits into one RPC between nodes.
     """
     return host[:HOST_CHARACTERS_MAX].encode("ascii", "replace").decode()
 
@@ -216,8 +221,8 @@ def is_forgotten_or_refused(entry: ReplicaRetentionNeed | _ReplicaObservation) -
 
 
 def encode_needs(needs: Sequence[ReplicaRetentionNeed]) -> list[list[Any]]:
-    """Encode the table of replicas for JSON. Channel, host and flags come last, and are left out if
-    empty.
+    """Convert the list of replicas and the binlog files that they need into compact lists for JSON.
+    Trailing fields (channel, host, flags) are omitted if empty.
     """
     return [_encode_need(each) for each in needs]
 
@@ -236,8 +241,8 @@ def _encode_need(need: ReplicaRetentionNeed) -> list[Any]:
 
 
 def decode_needs(reported: Any) -> list[ReplicaRetentionNeed]:
-    """Decode a table of replicas from JSON, skipping malformed entries. Raises ValueError if it is
-    not a list.
+    """Decode a JSON list of replicas and the binlog files that they still need, as `encode_needs`
+    produces it. Malformed items are skipped. Raises ValueError if `reported` is not a list.
     """
     if not isinstance(reported, list):
         raise ValueError("not a table of replicas")  # noqa: TRY004 - as all that came wrong
@@ -269,8 +274,8 @@ def _decode_need(reported: Any) -> ReplicaRetentionNeed | None:
 
 
 def _decode_refusal(number: int) -> str:
-    """Decode the number of a refusal's reason. An unknown number, from a later version, becomes
-    OTHER.
+    """Convert a number from another node into the reason for which a replica was stopped with error
+    1236. An unknown number, from a newer kingbus version, gives REFUSAL_OTHER.
     """
     return (
         REPLICA_REFUSAL_REASONS[number]

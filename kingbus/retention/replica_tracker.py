@@ -1,8 +1,8 @@
-"""Tracks which binlog files replicas read, on this member and on all other members.
+"""Tracks which binlog files the replicas of all relay nodes still need, and implements the RPC by
+which the nodes exchange that information.
 
-This module implements the call by which members exchange that information. The leader makes the
-call regularly, and so does a member that a replica has left. This module must not depend on what is
-purged.
+The Raft leader makes this RPC regularly, and any node makes it after a replica has disconnected.
+This module must not depend on purge decisions.
 """
 
 import json
@@ -30,16 +30,18 @@ _log = log.get_logger("purger")
 
 RETENTION_RPC_METHOD: Final = "retention"
 RPC_TIMEOUT_SECONDS_MAX: Final = 5.0
-"""The timeout for asking the members about their replicas before a channel is removed."""
+"""The longest time to wait for other nodes' lists of replicas. The full time is used before a
+replication channel is removed, to check that no replica still reads it.
+"""
 MEMBER_REPLY_TIMEOUT_SECONDS: Final = 1.0
 """The default timeout for asking the other nodes which binlog files their replicas need."""
 MEMBER_POLL_SECONDS: Final = 0.5
-"""While the log grows, the leader pauses this long between asking the other nodes about their
-replicas and disk space. Each call opens a connection.
+"""While new transactions arrive, the Raft leader waits this many seconds between asking the other
+nodes for their replicas' positions and their disk space. Each such RPC opens a connection.
 """
 IDLE_MEMBER_POLL_SECONDS: Final = 5.0
-"""While the log does not grow, the leader pauses this long between asking the other nodes about
-their replicas and disk space.
+"""While no new transactions arrive, the Raft leader waits this many seconds between asking the
+other nodes for their replicas' positions and their disk space.
 """
 REFUSED_SOURCE_SECONDS: Final = 60.0
 """For how many seconds the relay remembers that it refused the current source server as a replica.
@@ -47,23 +49,26 @@ If the source changes within this time, the refusal is reported to the operator:
 switchover the old source was attached too early, and its replication has stopped.
 """
 RECENTLY_ATTACHED_SECONDS: Final = 5.0
-"""A manual purge keeps the files of replicas that were seen within this time. It first asks all
-members, which then check their replicas at once.
+"""A replica counts as connected if some node has seen it within this many seconds. A manual purge
+keeps the binlog files of such replicas, after asking all nodes for current positions.
 """
 
 
 class UnknownReplicaError(KingbusError):
-    """No member has seen the replica."""
+    """The replica that an operator named has not been seen by any node of the relay cluster."""
 
 
 class ReplicaStillAttachedError(KingbusError):
-    """The replica cannot be forgotten, because it is attached to a member."""
+    """The cluster refuses to stop keeping binlog files for a replica, because that replica is still
+    connected to a relay node.
+    """
 
 
 class ReplicaTracker:
-    """Tracks the oldest binlog file that each replica needs, across all members.
+    """Tracks the oldest binlog file that each replica needs, by exchanging replica positions with
+    all other relay nodes.
 
-    `answered` is called with each member's answer, which also reports its disk limit. `Purger`
+    `answered` is called with each node's reply, which also reports its disk space limit. `Purger`
     describes the other arguments.
     """
 
@@ -92,7 +97,9 @@ class ReplicaTracker:
         self._telling = trio.Lock()
 
     def list_retention_needs(self) -> Sequence[ReplicaRetentionNeed]:
-        """Return the file that each known replica needs, as of the last check."""
+        """Return the oldest binlog file that each known replica still needs, as last recorded,
+        without asking the other nodes.
+        """
         return self._needs.list_unforgotten_replicas()
 
     def exchange_replica_table(self, theirs: object) -> object:
@@ -114,8 +121,8 @@ class ReplicaTracker:
                 await self.report_replica_disconnects()
 
     async def report_replica_disconnects(self) -> None:
-        """Report to all members which replicas have left this node, since they may never have seen
-        them attach.
+        """Tell all other relay nodes which replicas have disconnected from this node, and at which
+        binlog file. After a short connection, the other nodes may not know those replicas at all.
         """
         async with self._telling:
             self._record_disconnects()
@@ -124,8 +131,8 @@ class ReplicaTracker:
                 await self.exchange_with_all_members()
 
     def prune_replicas_and_dumps(self) -> None:
-        """End the dumps whose files were purged, and forget the replicas that no longer need any
-        file.
+        """Disconnect replicas that are stalled in purged binlog files, and stop tracking replicas
+        that have become the source or have not been seen for too long.
         """
         self.record_attached_replicas()
         for each in self._channels():
@@ -137,7 +144,9 @@ class ReplicaTracker:
         )
 
     def _forget_promoted_replicas(self) -> None:
-        """Forget replicas that have become the source: they are not missing, and need no files."""
+        """Stop tracking any former replica that has become the source, so that it is not reported
+        as missing and no binlog files are kept for it.
+        """
         sources = {
             (source.source_uuid, each.number): each.state.files[-1].first_index
             for each in self._channels()
@@ -158,7 +167,9 @@ class ReplicaTracker:
     async def exchange_with_all_members(
         self, seconds_max: float = MEMBER_REPLY_TIMEOUT_SECONDS
     ) -> None:
-        """Exchange the table of replicas with all other members, waiting at most `seconds_max`."""
+        """Send every other relay node this node's list of replicas and the binlog files that they
+        need, and merge the lists in the replies. Wait at most `seconds_max`.
+        """
         others = self._others()
         if not others:
             return
@@ -178,7 +189,7 @@ class ReplicaTracker:
                 repeatable=True,
             )
             if reply.status != 200:
-                return  # The member runs an older version without this call.
+                return  # The other node runs an older kingbus version without this RPC.
             answer = json.loads(reply.body)
             self._answered(member_id, answer)
             self._merge_needs(answer["replicas"])
@@ -210,7 +221,9 @@ class ReplicaTracker:
         self._needs.merge(need for need in decode_needs(needs) if need.channel in numbers)
 
     def record_attached_replicas(self) -> None:
-        """Record the binlog file that each replica attached to this member is reading now."""
+        """Record which binlog file each replica connected to this node is reading now, so that the
+        file is protected from purging.
+        """
         self._record_disconnects()
         hosts = dict(self._hosts())
         for each in self._channels():
@@ -236,8 +249,8 @@ class ReplicaTracker:
                 # a UUID for each attempt and never return.
                 return
             if left.refusal == REFUSAL_PURGED:
-                # Use index 0, from which nodes of earlier versions also conclude that the replica's
-                # files are purged.
+                # The replica needs purged binlog files. Record that as Raft log index 0, which
+                # older kingbus versions, lacking the refusal reason, also read as purged.
                 index = 0
             elif index is None:
                 newest = state.files[-1].first_index if state.files else 0
@@ -279,7 +292,9 @@ class ReplicaTracker:
         await self.exchange_with_all_members()
 
     def replicas_seen(self, channel: int = 0) -> set[str]:
-        """Return the UUIDs of a channel's replicas on all members, as of the last check."""
+        """Return the UUIDs of the replicas that were connected to this replication channel on any
+        relay node within the last few seconds, without asking the other nodes again.
+        """
         self.record_attached_replicas()
         return {
             need.replica
@@ -290,8 +305,8 @@ class ReplicaTracker:
         }
 
     async def fetch_attached_replicas(self, channel: int) -> Sequence[str]:
-        """Ask all members, and return the UUIDs of the replicas that are attached to a channel
-        now.
+        """Ask all relay nodes, and return the UUIDs of the replicas that are connected to the
+        replication `channel` right now.
         """
         began = trio.current_time()
         self.record_attached_replicas()

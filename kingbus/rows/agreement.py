@@ -1,7 +1,8 @@
-"""Checks whether a table is still defined as a table map describes it.
+"""Checks that a table's current definition still matches a TABLE_MAP event in the binlog, so that
+the logged rows can be written back to it.
 
-Everything in the table map is compared. The map has column names and ENUM or SET members only with
-`binlog_row_metadata=FULL`. It has signs and character sets with `MINIMAL` too.
+Everything in the event is compared. It has signedness and character sets with
+`binlog_row_metadata=MINIMAL`, and also column names and ENUM or SET members with `FULL`.
 """
 
 import re
@@ -16,7 +17,7 @@ from kingbus.rows.errors import NotReproducibleInSqlError, TableAlteredError
 from kingbus.rows.table_maps import BLOB_COMPRESSED, VARCHAR_COMPRESSED, VECTOR, Column, MappedTable
 
 FIXED_BINARY_TYPE_SIZES: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
-"""MariaDB's types that are logged as BINARY of this length."""
+"""The MariaDB column types that appear in the binlog as BINARY(n), each with its n."""
 
 LENGTH_PREFIX_BYTES_BY_BLOB_TYPE: Final = {
     size + kind: prefix
@@ -57,9 +58,11 @@ _CHARACTERS_BY_ESCAPE: Final = {"''": "'", "\\\\": "\\", "\\0": "\0", "\\n": "\n
 
 
 def check_table_map_matches(table: MappedTable, defined: Sequence[ColumnDefinition]) -> None:
-    """Check that a table map matches today's definition.
+    """Check that the columns in a TABLE_MAP event match `defined`, the table's current columns on
+    the server.
 
-    Raises TableAlteredError, or NotReproducibleInSqlError for a column whose type is not supported.
+    Raises TableAlteredError if they differ, and NotReproducibleInSqlError for an unsupported column
+    type.
     """
     name = f"{table.schema}.{table.name}"
     visible = [each for each in defined if not each.is_hidden]
@@ -71,7 +74,8 @@ def check_table_map_matches(table: MappedTable, defined: Sequence[ColumnDefiniti
             "so its logged rows do not fit"
         )
     for column, now in zip(table.columns, visible, strict=False):
-        # SQL shows and compares YEAR(2) without the century that it stores.
+        # Refuse unknown column types, and also YEAR(2), whose stored century cannot be seen or
+        # compared in SQL.
         if now.type not in BINLOG_TYPES_BY_SQL_TYPE or now.declared_type == "year(2)":
             raise NotReproducibleInSqlError(
                 f"column {now.name} of {name} has the type {now.declared_type},"
@@ -82,7 +86,9 @@ def check_table_map_matches(table: MappedTable, defined: Sequence[ColumnDefiniti
 
 
 def describe_column_difference(column: Column, now: ColumnDefinition) -> str:
-    """Describe how a logged column differs from a definition of a supported type, or return ""."""
+    """Return a phrase that says how a `column` in a TABLE_MAP event differs from its current
+    definition `now`, such as "was unsigned", or "" if they match.
+    """
     if column.has_logged_name and column.name.lower() != now.name.lower():
         return f"stands where {column.name} was"
     if column.type not in BINLOG_TYPES_BY_SQL_TYPE[now.type]:
@@ -128,9 +134,10 @@ def parse_enum_members(column: ColumnDefinition) -> list[str]:
 
 
 def has_same_members(column: Column, now: ColumnDefinition) -> bool:
-    """Tell whether the logged members of an ENUM or SET still have their numbers.
+    """Return whether the ENUM or SET members in a TABLE_MAP event are still at the same positions
+    in the column's current definition `now`.
 
-    Members that were added at the end are allowed, because they do not change the other numbers.
+    Members added at the end are allowed, because they do not renumber the others.
     """
     members = parse_enum_members(now)
     if len(members) < len(column.members):
@@ -138,10 +145,12 @@ def has_same_members(column: Column, now: ColumnDefinition) -> bool:
     is_unicode = now.charset.startswith(("utf", "ucs", "latin1"))
     for logged, member in zip(column.members, members, strict=False):
         text = charsets.decode(logged, column.collation or 0)
-        # Python and the server map a few characters of other character sets differently.
+        # Skip this ENUM or SET member if it cannot be compared reliably, because Python and MySQL
+        # decode a few symbols of non-Unicode character sets differently.
         if text is None or not (is_unicode or text.isalnum()):
             continue
-        # information_schema shows question marks for characters beyond U+FFFF.
+        # Let each character beyond U+FFFF in the ENUM or SET member also match question marks,
+        # which information_schema shows in its place.
         pattern = "".join(
             re.escape(each) if each <= "\uffff" else rf"(?:{each}|\?|\?{{4}})" for each in text
         )

@@ -1,4 +1,6 @@
-"""Describes how to decode the rows of a table that was altered after the rows were logged."""
+"""Maps the columns in old binlog row events to the current columns of a table that has been altered
+since.
+"""
 
 import re
 from collections.abc import Callable
@@ -10,23 +12,25 @@ from kingbus.statements.course import LoggedDdlStatement
 
 
 class UnloggedColumnAttribute(StrEnum):
-    """A part of a column's definition that only the optional metadata of a table map shows."""
+    """A property of a column that the binlog records only in the optional metadata of a TABLE_MAP
+    event (`binlog_row_metadata`), and that may therefore be unknown for old rows.
+    """
 
     MEMBERS = "members"
     SIGN = "sign"
     CHARACTER_SET = "character set"
     PADDING = "type, CHAR or BINARY,"
-    """Whether the type was CHAR or BINARY. Both are logged without padding, but a conversion keeps
-    a BINARY's zeros.
+    """Whether the column was CHAR or BINARY. The binlog omits the padding of both, but converting a
+    BINARY column to another type keeps its trailing zero bytes.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnknownDefinition:
-    """A redefined column that is decoded with its current definition, because the log lacks the old
-    one.
+    """A column that was altered after its rows were written to the binlog, and whose old definition
+    the binlog does not fully show, so that it must be assumed.
 
-    Only values that are the same under both definitions may be used.
+    Only values that do not depend on the assumed property may be used.
     """
 
     unlogged_attribute: UnloggedColumnAttribute
@@ -49,23 +53,28 @@ class ColumnMap:
     """
 
     logged_definitions: tuple[ColumnDefinition, ...] = ()
-    """The definition that each column had when the rows were logged, but with the column's current
-    name. Dropped columns are marked as hidden.
+    """The definition that each column had when the row events were written to the binlog, but with
+    the column's current name. Columns that were dropped since are marked as hidden.
     """
     places: tuple[int | None, ...] = ()
-    """The index of each logged column in the current table, or None for a dropped or hidden
-    column.
+    """For each column in the old row events, its index in the table's current definition, or None
+    if it was dropped or is hidden.
     """
     literal_converters: dict[int, Callable[[str], str]] = field(default_factory=dict)
-    """By logged column, a function that rewrites a literal for the column's present type."""
+    """For each column whose type has changed, by its index in the old row events, a function that
+    converts an SQL literal of the old type to the current type.
+    """
     added_column_values: dict[str, str] = field(default_factory=dict)
-    """The constant that existing rows got in each added column that is not generated."""
+    """For each non-generated column that a later ALTER TABLE has added, by name, the SQL constant
+    that the existing rows received.
+    """
     unknown_value_reasons: dict[str, str] = field(default_factory=dict)
     """For each added column whose initial value in existing rows is unknown, the message that
     explains why.
     """
     lost_values: list[tuple[int, re.Pattern[str], str]] = field(default_factory=list)
-    """The values that later DDL changed, each as a logged column's index, a pattern for the
-    literals, and a refusal message.
+    """The values in old row events that a later ALTER TABLE has changed, and that therefore cannot
+    be written back. Each item has the column's index, a regular expression for such SQL literals,
+    and the error message.
     """
     unknown_definitions: list[UnknownDefinition] = field(default_factory=list)

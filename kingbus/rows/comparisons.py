@@ -9,7 +9,9 @@ from kingbus.rows.sessions import FLOAT_MINUS_ZERO
 
 
 class ExactColumn:
-    """A visible column of a table, with the SQL that compares its values exactly."""
+    """A table column, with a method that builds SQL to compare its values exactly, unlike `=`,
+    which ignores differences such as letter case.
+    """
 
     def __init__(self, defined: ColumnDefinition) -> None:
         self.name = defined.name
@@ -22,7 +24,8 @@ class ExactColumn:
         self._exact = _exact_comparison_template(defined.type)
 
     def wrap_for_exact_comparison(self, expression: str) -> str:
-        """Wrap an expression so that `<=>` is true only for identical stored values.
+        """Wrap an SQL expression for a value of this column, so that comparing two wrapped
+        expressions with `<=>` is true only for identical stored values.
 
         The result may be a row constructor.
         """

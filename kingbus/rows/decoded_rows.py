@@ -1,8 +1,7 @@
-"""Decodes the rows of row events, for display only.
+"""Decodes the rows in binlog row events for display by `kingbus binlog events --rows`.
 
-This module keeps a file's table maps and knows the layout of row events, while `row_values` decodes
-the values. An event that cannot be decoded is shown with the reason, and the other events are still
-decoded.
+This module tracks TABLE_MAP events and splits row events, and `row_values` decodes the values. An
+event that cannot be decoded is shown with the reason, and does not affect other events.
 """
 
 from collections.abc import Sequence
@@ -21,7 +20,9 @@ from kingbus.rows.rows_events import decode_rows_event
 from kingbus.rows.table_maps import ByteReader, MappedTable, decode_table_map
 
 ROWS_MAX: Final = 1000
-"""The most rows that are shown for one event, which can have millions."""
+"""The maximum number of rows that are displayed for one binlog event, which may contain
+millions.
+"""
 _UNPACKED_BYTES_MAX: Final = 64 << 20
 _CHECKSUM_BYTES: Final = 4
 
@@ -29,7 +30,9 @@ DecodedRowChanges = list[dict[str, Any]]
 
 
 class RowDecoder:
-    """Takes a file's events in order and keeps the table maps that row events refer to."""
+    """Decodes binlog row events for display. Pass it a binlog file's events in order, so that it
+    sees the TABLE_MAP events that describe each table.
+    """
 
     def __init__(self, *, crc: bool, is_mariadb: bool = False) -> None:
         self._crc = crc
@@ -37,7 +40,8 @@ class RowDecoder:
         self._tables: dict[int, MappedTable] = {}
 
     def decode(self, event: bytes) -> DecodedRowChanges | None:
-        """Decode the changes of a row event, or return None for another kind of event.
+        """Return the changed rows in a binlog row event or compressed transaction as dictionaries,
+        or None for any other event.
 
         An event that cannot be decoded produces an item `{"error": ...}`.
         """
@@ -47,8 +51,8 @@ class RowDecoder:
         return self._decode_uncompressed_event(body)
 
     def _decode_transaction(self, payload: bytes) -> DecodedRowChanges:
-        """Decode the changes of a compressed transaction, within the same limits as for a single
-        event.
+        """Decompress a TRANSACTION_PAYLOAD event and return the rows that it changes. If it has too
+        many rows or bytes to display, the result ends with an error item.
         """
         reader, size = PayloadReader(), 0
         shown: DecodedRowChanges = []
@@ -103,7 +107,8 @@ def _decode_row_changes(event: memoryview, table: MappedTable) -> DecodedRowChan
     has_columns = any(map(any, images))
     shown: DecodedRowChanges = []
     left_out = 0
-    # A row of defaults, in a minimal row image, has no columns and no bytes.
+    # Decode one row even if the event has no data, because with `binlog_row_image=MINIMAL` a row of
+    # only default values takes no bytes.
     while body.remaining_bytes or not (has_columns or shown):
         change: dict[str, Any] = {"change": kind, "schema": table.schema, "table": table.name}
         if kind == "update":
@@ -123,8 +128,8 @@ def _decode_row_changes(event: memoryview, table: MappedTable) -> DecodedRowChan
 def _decode_row_image(
     body: ByteReader, table: MappedTable, present: Sequence[bool], *, may_be_partial: bool = False
 ) -> dict[str, Any]:
-    """Decode one row image by column name. With `binlog_row_image=MINIMAL`, some columns are
-    absent.
+    """Decode the next row image in `body` into a dictionary of values by column name. Only the
+    columns marked in `present` are included, which with `binlog_row_image=MINIMAL` are not all.
     """
     changed_in_part: list[bool] = []
     if may_be_partial and body.read_packed_integer() & PARTIAL_JSON_OPTION_FLAG:

@@ -50,23 +50,27 @@ class ColumnDefinition:
     is_nullable: bool = True
     is_generated: bool = False
     is_hidden: bool = False
-    """Whether the server keeps this column only for an index. SQL cannot name it, but row images
-    may have it.
+    """Whether this is a hidden column that the server generates for a functional or unique hash
+    index. SQL cannot name it, but binlog row events may contain it.
     """
     has_on_update_clause: bool = False
     charset: str = "binary"
     collation: str = "binary"
     charset_collation_ids: frozenset[int] = frozenset()
-    """The numbers of all collations of the character set."""
+    """The ids of all collations of the column's character set, against which the collation id in a
+    TABLE_MAP event is checked.
+    """
     max_length_bytes: int = 0
     precision: int = 0
     scale: int | None = None
     mysql_version: tuple[int, ...] = ()
-    """The MySQL server's version, which determines the values that SQL can write. Empty for
-    MariaDB.
+    """The version of the MySQL server that has this table, which determines which values can be
+    written exactly in SQL. Empty for MariaDB.
     """
     has_bit_literals: bool = False
-    """Whether a hexadecimal literal is a BIT inside JSON, as it is in MySQL 5.7."""
+    """Whether the server gives a hexadecimal literal the type BIT when casting it to JSON, as MySQL
+    5.7 does.
+    """
 
     @property
     def is_unsigned(self) -> bool:
@@ -76,10 +80,11 @@ class ColumnDefinition:
 def fetch_column_definitions(
     ask: QueryFunction, schema: str, name: str, *, is_mariadb: bool
 ) -> list[ColumnDefinition]:
-    """Read a table's columns in order, with hidden columns last.
+    """Query `information_schema` for a table's columns, and return them in order, followed by any
+    hidden index columns.
 
-    The list is empty if the table does not exist. Raises NotReproducibleInSqlError if it is not an
-    ordinary table.
+    The list is empty if the table does not exist. Raises NotReproducibleInSqlError if it is not a
+    base table, for example a view.
     """
 
     def rows(statement: str, *arguments: str) -> list[list[Any]]:
@@ -123,7 +128,7 @@ def fetch_column_definitions(
                 mysql_version=() if is_mariadb else parse_server_version(version).series,
             )
         )
-    if engine != "MEMORY":  # The hash indexes of a MEMORY table need no hidden column.
+    if engine != "MEMORY":  # Look up hidden index columns, which MEMORY tables never need.
         hidden = rows(
             _UNIQUE_HASH_INDEXES_SQL if is_mariadb else _FUNCTIONAL_INDEXES_SQL, schema, name
         )

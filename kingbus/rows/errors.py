@@ -1,11 +1,17 @@
-"""Defines the errors for logged rows that cannot be turned into exact SQL."""
+"""Defines the errors for binlog row events whose values cannot be converted into SQL that writes
+exactly the same values.
+"""
 
 from kingbus.errors import KingbusError
 
 
 class NotReproducibleInSqlError(KingbusError):
-    """A value or table that SQL cannot reproduce exactly."""
+    """A value from a binlog row event cannot be written back exactly with SQL, or its table is of
+    an unsupported kind.
+    """
 
 
 class TableAlteredError(NotReproducibleInSqlError):
-    """The table is not defined as it was when its rows were logged."""
+    """The table has been altered since the binlog row events were written, so their rows no longer
+    fit its definition.
+    """

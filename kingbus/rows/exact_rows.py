@@ -37,8 +37,8 @@ _RawColumnValues = list[bytes | None]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventRowImages:
-    """The row images of one event, in order. `before` is empty for an insert, and `after` for a
-    delete.
+    """The before and after images of all rows in one binlog row event, as SQL literals. `before` is
+    empty for an insert, and `after` for a delete.
     """
 
     kind: str
@@ -49,10 +49,10 @@ class EventRowImages:
 def split_raw_row_values(
     table: MappedTable, event: BytesLike
 ) -> list[list[dict[int, bytes | None]]]:
-    """Cut a row event into the stored bytes of each value, which needs no definition.
+    """Split a binlog row event into the raw bytes of each value, using only its TABLE_MAP.
 
-    Returns the rows of each image that the event has: two lists for an update, and otherwise one.
-    A row maps the numbers of its logged columns to their bytes. Raises MalformedEventError.
+    Return one list of rows per row image: two lists for an update, and otherwise one. Each row maps
+    column indexes to bytes, or None for NULL. Raises MalformedEventError.
     """
     sizes = [column_value_size(each.type, each.metadata) for each in table.columns]
     rows = decode_rows_event(memoryview(event), len(sizes), bytes_max=VALUE_BYTES_MAX)
@@ -72,7 +72,8 @@ class ExactTable:
         defined: Sequence[ColumnDefinition],
         mapping: ColumnMap | None = None,
     ) -> None:
-        """Set up the decoder. Without a `mapping`, the table map must match the columns `defined`.
+        """Prepare to decode row events with the TABLE_MAP `table` for the table's current columns
+        `defined`. The two must match, unless `mapping` describes the DDL in between.
 
         Raises TableAlteredError or NotReproducibleInSqlError.
         """
@@ -83,8 +84,8 @@ class ExactTable:
         places = mapping.places if mapping else present
         self._sources = {place: at for at, place in enumerate(places) if place in present}
         self.added = set(present).difference(self._sources)
-        """The indexes of the columns added since the rows were logged, which are ABSENT in all
-        images.
+        """The indexes of the table's current columns that were added after the row events were
+        written. Their value is `UNLOGGED_VALUE` in every decoded row.
         """
         self.unknown_definitions = mapping.unknown_definitions if mapping else []
         self.dropped = [at for at, place in enumerate(places) if place is None]
@@ -100,8 +101,8 @@ class ExactTable:
         self._json = [at for at, each in enumerate(table.columns) if each.type == FIELD_TYPE.JSON]
 
     def added_column_value_sql(self, place: int) -> str:
-        """Return the SQL for the value that existing rows got in an added column. Raises
-        TableAlteredError.
+        """Return the SQL for the value that existing rows received when ALTER TABLE added the
+        column at index `place`. Raises TableAlteredError if that value is unknown.
         """
         assert self._mapping is not None
         name = self.columns[place].name
@@ -111,10 +112,11 @@ class ExactTable:
         return self._mapping.added_column_values[name]
 
     def decode_all(self, events: Sequence[BytesLike]) -> list[EventRowImages]:
-        """Decode row events without their checksums.
+        """Decode binlog row events, given without their checksums, into SQL literals, and return
+        one result per event.
 
-        Decoding small events together is several times faster than one by one. Raises
-        MalformedEventError or NotReproducibleInSqlError.
+        Small events are decoded together, which is several times faster. Raises MalformedEventError
+        or NotReproducibleInSqlError.
         """
         alike: dict[object, list[tuple[int, RowsEvent]]] = {}
         found: dict[int, EventRowImages] = {}
@@ -124,7 +126,7 @@ class ExactTable:
             if 0 < len(rows.data) <= len(event):
                 form = rows.kind, rows.is_partial, rows.present_columns_by_image
                 alike.setdefault(form, []).append((number, rows))
-            else:  # An event without row data, or with compressed rows, is decoded alone.
+            else:  # An event with no row data or with compressed rows is not batched with others.
                 found[number] = self._decode_event_rows(rows, [])
         for group in alike.values():
             ends: list[int] = []
@@ -145,7 +147,9 @@ class ExactTable:
         return [found[number] for number in range(len(events))]
 
     def _decode_event_rows(self, rows: RowsEvent, ends: list[int]) -> EventRowImages:
-        """Decode an event's rows, and append the end offset of each to `ends`."""
+        """Convert the rows of a binlog row event into SQL literals, and append to `ends` the byte
+        offset at which each row ends.
+        """
         sizes = [each[:2] for each in self._formats]
         count, sides, partial = _split_into_values(rows, sizes, len(self._json), ends)
         sources = [self._sources.get(place, -1) for place in range(len(self.columns))]
@@ -216,10 +220,10 @@ class ExactTable:
 def _split_into_values(
     rows: RowsEvent, sizes: Sequence[tuple[int, int]], documents: int, ends: list[int]
 ) -> tuple[int, list[dict[int, _RawColumnValues]], dict[int, int]]:
-    """Split an event's rows into values.
+    """Split the rows of a binlog row event into raw column values.
 
-    Return the number of rows, each image's values by column, and each row's bitmap of partial JSON
-    updates.
+    Return the number of rows, the values by column index for the before and after image, and each
+    row's bitmap of JSON columns with partial updates.
     """
     sides: list[dict[int, _RawColumnValues]] = [
         {at: [] for at, is_there in enumerate(present) if is_there}
@@ -267,8 +271,8 @@ def _split_into_values(
 
 
 def _read_partial_json_bitmap(data: bytes, at: int, documents: int) -> tuple[int, int]:
-    """Read the bitmap of the JSON columns that have partial updates, and return it with the next
-    offset.
+    """Read, at offset `at` of a PARTIAL_UPDATE_ROWS event's data, the bitmap of the JSON columns
+    that are partially updated. Return it with the offset that follows it.
     """
     options = int.from_bytes(data[at : at + 1])
     if options & ~PARTIAL_JSON_OPTION_FLAG:

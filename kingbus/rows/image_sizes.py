@@ -1,7 +1,8 @@
-"""Computes the sizes of many row images at once, with numpy.
+"""Computes the byte sizes of many row images in binlog row events at once with numpy, in order to
+count rows quickly.
 
-Between two variable-length columns lie fixed-length columns, any of which can be NULL. Their total
-size is looked up in a table indexed by the NULL bits, eight columns at a time.
+The total size of consecutive fixed-length columns depends only on which are NULL, so it is looked
+up by the row's NULL bitmap, eight columns at a time.
 """
 
 from collections.abc import Sequence
@@ -15,10 +16,11 @@ _ByteArray = npt.NDArray[np.uint8]
 
 
 class ImageSizes:
-    """Measures row images that have the columns in the bitmap `present`.
+    """Computes with numpy the byte sizes of binlog row images that contain the columns in the
+    bitmap `present`.
 
-    For each column of the table, `columns` has its fixed size and the size of its length prefix,
-    one of which is 0.
+    `columns` has each table column's fixed size and the size of its length prefix, one of which is
+    0.
     """
 
     def __init__(self, columns: Sequence[tuple[int, int]], present: bytes) -> None:

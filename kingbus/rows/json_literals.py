@@ -24,7 +24,9 @@ from kingbus.rows.json_values import (
 
 _PARSED_AS_UNSIGNED_MIN: Final = 1 << 32
 _is_parsed_exactly: Final = re.compile(r"(?!-0\.0$)-?[0-9.]{1,16}").fullmatch
-"""Matches numbers of up to 15 digits without an exponent, which the server parses exactly."""
+"""Matches numbers of up to 15 digits without an exponent, which MySQL's JSON parser converts to a
+double without rounding errors.
+"""
 _needs_no_escaping: Final = re.compile(r'[ !"#$&()+-\[\]-~]*').fullmatch
 _encode_json_text: Final = json.JSONEncoder(
     ensure_ascii=False, sort_keys=True, separators=(",", ":")
@@ -46,14 +48,14 @@ _JSON_TABLE_COLUMN_TYPES: Final = {
     FIELD_TYPE.MEDIUM_BLOB: "MEDIUMBLOB",
     FIELD_TYPE.LONG_BLOB: "LONGBLOB",
 }
-"""The JSON value types that no CAST produces. They must come from a column, which `JSON_TABLE`
-supplies.
+"""Column type declarations for the MySQL types that can occur inside a JSON document but that no
+CAST can produce. Such a value is recreated by selecting it from a `JSON_TABLE` column of that type.
 """
 
 
 def double_literal(value: float) -> str:
-    """Format a double with an exponent, so that the server does not read a decimal. Raises
-    NotReproducibleInSqlError.
+    """Format a float as an SQL literal with an exponent, such as `1.5e0`, so that MySQL reads it as
+    DOUBLE and not DECIMAL. Raises NotReproducibleInSqlError for infinity and NaN.
     """
     if not math.isfinite(value):
         raise NotReproducibleInSqlError(
@@ -64,8 +66,9 @@ def double_literal(value: float) -> str:
 
 
 def json_literal(raw: bytes, defined: ColumnDefinition, changes: bytes = b"") -> str:
-    """Build the SQL for a binary JSON document, after applying any partial update. Raises
-    NotReproducibleInSqlError.
+    """Return an SQL expression that exactly recreates the binary JSON document `raw`, after
+    applying the partial JSON update `changes`, if any. Raises NotReproducibleInSqlError if that is
+    impossible.
     """
     document = decode_json(raw, is_typed=True)
     for change in decode_partial_json_update(changes, is_typed=True) if changes else ():
@@ -89,7 +92,9 @@ def _cast_from_text(value: Any) -> str:
 
 
 def _typed_expression(value: Any, defined: ColumnDefinition) -> str:
-    """Build an SQL expression for a JSON value, or return "" if JSON text represents it exactly."""
+    """Return an SQL expression that recreates a JSON value with its exact MySQL type, such as
+    DECIMAL or DATE. Return "" if ordinary JSON text already represents the value exactly.
+    """
     match value:
         case dict() | list():
             return _object_or_array_sql(value, defined)
@@ -146,8 +151,9 @@ def _opaque_value_sql(value: OpaqueJsonValue, defined: ColumnDefinition) -> str:
 
 
 def _apply_partial_json_update(document: Any, change: dict[str, Any]) -> Any:
-    """Apply one partial update to a document. Raises LookupError or ValueError if it does not
-    fit.
+    """Apply one operation of a MySQL partial JSON update (replace, insert or remove at a path) to a
+    decoded document, and return the result. Raises LookupError or ValueError if the path does not
+    fit the document.
     """
     root = [document]
     parent: Any = root

@@ -1,7 +1,7 @@
-"""Decodes MySQL's binary JSON, and the changes in partial updates.
+"""Decodes MySQL's binary JSON format, and the partial JSON updates in binlog row events.
 
-Layout: MySQL's `sql-common/json_binary.h` and `json_diff.h`. As at a server, times and decimals are
-shown as text, and other types that JSON does not have as `base64:typeN:...`.
+The formats are defined in MySQL's `sql-common/json_binary.h` and `json_diff.h`. As in MySQL's
+output, times and decimals are shown as text, and other non-JSON types as `base64:typeN:...`.
 """
 
 import base64
@@ -31,7 +31,7 @@ _PARTIAL_UPDATE_OPERATIONS: Final = {0: "replace", 1: "insert", 2: "remove"}
 
 
 class UnsignedJsonInteger(int):
-    """An integer that the document marks as unsigned."""
+    """An integer that is stored with an unsigned type in a MySQL binary JSON document."""
 
 
 class OpaqueJsonValue(NamedTuple):
@@ -44,9 +44,11 @@ class OpaqueJsonValue(NamedTuple):
 
 
 def decode_json(data: bytes, *, is_typed: bool = False) -> Any:
-    """Decode a binary JSON document. Raises MalformedEventError.
+    """Decode a document in MySQL's binary JSON format into Python values. Raises
+    MalformedEventError.
 
-    With `is_typed`, values may be `UnsignedJsonInteger` or `OpaqueJsonValue`.
+    With `is_typed`, MySQL-specific types are preserved as `UnsignedJsonInteger` or
+    `OpaqueJsonValue`.
     """
     if not data:
         return None  # An UPDATE IGNORE may leave an empty value, which stands for JSON null.
@@ -59,8 +61,8 @@ def decode_json(data: bytes, *, is_typed: bool = False) -> Any:
 
 
 def decode_partial_json_update(data: bytes, *, is_typed: bool = False) -> list[dict[str, Any]]:
-    """Decode the changes of a partial JSON update, each with `op`, `path` and, unless removed,
-    `value`.
+    """Decode a MySQL partial JSON update from a row event into a list of operations. Each is a
+    dictionary with `op`, `path` and, except for a removal, `value`.
     """
     changes = []
     parts = ByteReader(memoryview(data))
@@ -115,8 +117,8 @@ def _length_prefixed_bytes(data: memoryview) -> memoryview:
 
 
 def _decode_object_or_array(type_: int, data: memoryview, depth: int, *, is_typed: bool) -> Any:
-    """Decode an object or array, stored as count, size, key offsets, and value types and
-    offsets.
+    """Decode an object or array in MySQL's binary JSON format, whose header has the element count,
+    the byte size, the key offsets, and each value's type and offset.
     """
     is_small = type_ in {_SMALL_OBJECT, _SMALL_ARRAY}
     is_object = type_ in {_SMALL_OBJECT, _LARGE_OBJECT}
@@ -136,7 +138,8 @@ def _decode_object_or_array(type_: int, data: memoryview, depth: int, *, is_type
     values = []
     for _ in range(count):
         inner = number(at, 1)
-        # Small values are stored inline instead of at an offset.
+        # In MySQL's binary JSON, literals and small integers are stored directly in the field that
+        # otherwise holds the value's offset.
         is_here = inner == _LITERAL or _INTEGER_SIZES_AND_SIGNS.get(inner, (9, False))[0] <= width
         start = at + 1 if is_here else number(at + 1)
         values.append(_decode_json_value(inner, data[start:], depth - 1, is_typed=is_typed))
@@ -145,7 +148,9 @@ def _decode_object_or_array(type_: int, data: memoryview, depth: int, *, is_type
 
 
 def format_opaque_json_value(value: OpaqueJsonValue) -> str:
-    """Format an opaque JSON value as a server prints it."""
+    """Format a value inside a JSON document that has a non-JSON MySQL type, such as DECIMAL or
+    DATE, as MySQL prints it.
+    """
     type_, data = value
     match type_:
         case FIELD_TYPE.NEWDECIMAL:

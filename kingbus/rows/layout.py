@@ -1,6 +1,8 @@
-"""The layout of row events: what precedes the rows, and how long each column's values are.
+"""Parses the header of binlog row events, and computes the stored size of each column type's
+values.
 
-See `libs/mysql/binlog/event/rows_event.h` and `calc_field_size` of MySQL; MariaDB shares them.
+The format follows MySQL's `libs/mysql/binlog/event/rows_event.h` and `calc_field_size`, and is the
+same in MariaDB.
 """
 
 from functools import lru_cache
@@ -34,7 +36,9 @@ COMPRESSED_ROW_EVENT_TYPES: Final = range(
 """The types of MariaDB's compressed row events, which it writes with `log_bin_compress`."""
 PARTIAL_UPDATE_EVENT_TYPE: Final = int(EventType.PARTIAL_UPDATE_ROWS)
 PARTIAL_JSON_OPTION_FLAG: Final = 1
-"""The option flag of a partial update that announces a bitmap of the JSON columns."""
+"""The flag in a PARTIAL_UPDATE_ROWS event's per-row options that says that a bitmap of partially
+updated JSON columns follows.
+"""
 _V1_ROW_EVENT_TYPES: Final = frozenset(
     {EventType.WRITE_ROWS_V1, EventType.UPDATE_ROWS_V1, EventType.DELETE_ROWS_V1}
     | {EventType.WRITE_ROWS_COMPRESSED_V1, EventType.UPDATE_ROWS_COMPRESSED_V1}
@@ -55,8 +59,8 @@ digits.
 """
 _VARCHAR_TYPE_CODES: Final = frozenset({15, 253, 141})
 _BLOB_TYPE_CODES: Final = frozenset({249, 250, 251, 252, 255, 245, 242, 140})
-"""The BLOB types, GEOMETRY, JSON, VECTOR and MariaDB's compressed BLOB. Their metadata is the size
-of their length prefix.
+"""The binlog type codes of the BLOB types, GEOMETRY, JSON, VECTOR and MariaDB's compressed BLOB.
+For these, the TABLE_MAP metadata is the size of each value's length prefix.
 """
 _BIT, _ENUM, _SET, _DECIMAL, _STRING = 16, 247, 248, 246, 254
 DECIMAL_BYTES_BY_DIGITS: Final = (0, 1, 1, 2, 2, 3, 3, 4, 4, 4)
@@ -65,18 +69,22 @@ bytes.
 """
 
 ColumnValueSize: TypeAlias = tuple[int, int]
-"""A value's fixed size in bytes and the size of its length prefix, one of which is 0."""
+"""How a column's values are stored in a binlog row event: their fixed size in bytes, and the size
+of their length prefix. One of the two is 0.
+"""
 
 
 def parse_row_event_header(event: BytesLike) -> tuple[int, range]:
-    """Read the head of a row event: the number of columns, and the offsets of its bitmaps.
+    """Parse the header of a binlog row event, and return the number of columns and a range of the
+    byte offsets of its column bitmaps (two for an update, otherwise one).
 
-    There is a bitmap for each image of a row. The range's step is their size, and the rows begin at
-    its stop, which a truncated event does not reach. Raises MalformedEventError.
+    The range's step is the bitmap size, and the rows begin at its stop, which may lie beyond a
+    truncated event. Raises MalformedEventError.
     """
     type_, at = event[EVENT_TYPE_OFFSET], ROW_EVENT_BODY_OFFSET
     if type_ not in _V1_ROW_EVENT_TYPES:
-        # The length of the extra data includes its own two bytes.
+        # A version 2 row event has an extra-data field, whose two-byte length counts those two
+        # bytes as well.
         extra = int.from_bytes(event[at : at + 2], "little")
         if extra < 2:
             raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
@@ -98,10 +106,11 @@ def char_bytes(metadata: int) -> int:
 
 @lru_cache(maxsize=4096)
 def column_value_size(type_: int, metadata: int, digits: int = 0) -> ColumnValueSize:
-    """Return the fixed size or the prefix size of a column's values. Raises MalformedEventError.
+    """Return the (fixed size, length prefix size) in bytes of a column's values in a binlog row
+    event, one of which is 0. Raises MalformedEventError for an unknown type.
 
-    `digits` is the number of fraction digits of an old-format time column, which a table map does
-    not show.
+    `digits` is the fractional-second precision of an old-format time column, which the TABLE_MAP
+    event does not show.
     """
     second, first = divmod(metadata, 0x100)
     if type_ in _FIXED_SIZES_BY_TYPE:

@@ -46,20 +46,25 @@ _ZLIB_COMPRESSION_METHOD: Final = 8
 
 
 class ColumnLiteralFormat(NamedTuple):
-    """How to read and format a column's values.
+    """Describes how one column's values are stored in a binlog row event, and how to convert them
+    to SQL.
 
     A value either has `size` bytes, or follows a length of `length_prefix_bytes` bytes.
-    `format_literal` turns it into a literal.
+    `format_literal` turns its bytes into an SQL literal.
     """
 
     size: int
     length_prefix_bytes: int
     format_literal: SqlLiteralFormatter
     struct_format_code: str = ""
-    """The `struct` format character, for the integer types that `struct` can read."""
+    """The `struct` format character with which many values of this integer column can be unpacked
+    at once, or "" for other types.
+    """
 
     def format_literals(self, values: list[Any]) -> list[str]:
-        """Format raw values as SQL literals. None becomes NULL."""
+        """Convert one column's raw values from binlog row events into SQL literals. None becomes
+        NULL.
+        """
         if self.struct_format_code and all(values):
             return list(
                 map(
@@ -115,7 +120,7 @@ def _make_string_formatter(column: Column, defined: ColumnDefinition) -> SqlLite
         return lambda raw: json_literal(raw, defined)
     if column.type == FIELD_TYPE.STRING and defined.charset == "binary":
         size = column.char_bytes
-        # A BINARY value is logged without its trailing zero bytes.
+        # Restore the trailing zero bytes of a BINARY value, which the binlog omits.
         return lambda raw: _format_hex_literal(raw.ljust(size, b"\0"))
     if column.type in {VARCHAR_COMPRESSED, BLOB_COMPRESSED}:
         return lambda raw: write(_decompress_column_value(raw))
@@ -147,9 +152,10 @@ def _format_text_literal(raw: bytes) -> str:
 
 
 def _make_float_formatter(layout: struct.Struct, defined: ColumnDefinition) -> SqlLiteralFormatter:
-    """Return a function that formats FLOAT or DOUBLE values.
+    """Return a function that converts the raw bytes of a FLOAT or DOUBLE value into an exact SQL
+    literal.
 
-    A FLOAT is written as the double that it equals, so that nothing is rounded twice.
+    A FLOAT is written with full double precision, so that it is not rounded twice.
     """
     minus_zero = layout.pack(-0.0)
 
@@ -168,8 +174,8 @@ def _make_float_formatter(layout: struct.Struct, defined: ColumnDefinition) -> S
     largest = float(10 ** (defined.precision - defined.scale)) - 1 / unit
 
     def write(raw: bytes) -> str:
-        # For a type with (M,D), the server rounds and clips every value, even a value that it
-        # stored itself.
+        # For FLOAT(M,D) and DOUBLE(M,D), MySQL rounds and clips every inserted value, even a value
+        # that it stored itself. Check that this value would survive being written back.
         (value,) = layout.unpack(raw)
         literal, whole = double_literal(value), math.floor(value)
         rounded = whole + round((value - whole) * unit) / unit

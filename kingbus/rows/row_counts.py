@@ -1,6 +1,6 @@
-"""Counts the rows of row events without decoding their values.
+"""Counts and hashes the rows in binlog row events without decoding their values.
 
-A row's length follows from its columns and its NULL bits.
+A row's length is computed from the column types, the NULL bitmap and the length prefixes.
 """
 
 from collections.abc import Sequence
@@ -40,8 +40,8 @@ the length prefix that follows them, or 0 if none follows.
 
 @dataclass(slots=True, kw_only=True)
 class _RowEventBody:
-    """An event whose rows begin at the offset `rows_offset`, with the column bitmap of each row
-    image.
+    """A binlog row event with its header parsed. The rows begin at `rows_offset` in `event`, and
+    `images` has the bitmap of included columns for the before and after image.
     """
 
     event: bytes
@@ -55,7 +55,9 @@ RowImageLayout: TypeAlias = tuple[tuple[_SkipAndPrefixSizes, ...], bytes]
 the image contains. Hashes of row images can be compared only if their layouts are equal.
 """
 RawValuesByColumn: TypeAlias = dict[int, bytes | None]
-"""The bytes of an image's values without their lengths, by column; None for NULL."""
+"""The raw bytes of each value in a binlog row image, without length prefix, by column index. None
+stands for NULL.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,7 +76,9 @@ class RowImageHashes:
 
 
 class TableRowCounter:
-    """Counts the rows of one table, as its TABLE_MAP event describes it."""
+    """Counts and hashes the rows in one table's binlog row events, using the column types from its
+    TABLE_MAP event.
+    """
 
     def __init__(self, table_map: bytes) -> None:
         """Read the table's columns from a TABLE_MAP event. Raises MalformedEventError."""
@@ -84,12 +88,16 @@ class TableRowCounter:
         self.types = list(table.columns())
         self._columns = [column_value_size(type_, metadata) for type_, metadata in self.types]
         self._last_columns = 0xFF >> (-len(table.types) % 8)
-        """The bits of the last byte of a bitmap that belong to columns; the others may be set."""
+        """The mask of the bits in a column bitmap's last byte that stand for real columns. The
+        server may set the remaining padding bits arbitrarily.
+        """
         self._json_columns = table.types.count(_JSON_TYPE_CODE)
         self._steps: dict[tuple[bytes, bytes], list[_SkipAndPrefixSizes]] = {}
 
     def count(self, events: Sequence[bytes]) -> int:
-        """Count the rows of events without their checksums. Raises MalformedEventError."""
+        """Return the total number of rows in these binlog row events, which are given without their
+        checksums. Raises MalformedEventError.
+        """
         try:
             bodies = [self._parse_row_event_body(event) for event in events]
             first = bodies[0]
@@ -107,7 +115,9 @@ class TableRowCounter:
             ) from None
 
     def hash_event_rows(self, event: bytes) -> RowImageHashes:
-        """Hash the rows of an event without its checksum. Raises MalformedEventError."""
+        """Hash each row of a binlog row event, given without its checksum, so that later events
+        that change the same rows can be recognized. Raises MalformedEventError.
+        """
         try:
             body = self._parse_row_event_body(event)
             first, *second = self._hash_row_images(body)
@@ -132,9 +142,9 @@ class TableRowCounter:
     def read_raw_row_values(
         self, event: bytes, *, afterwards: bool = False
     ) -> list[RawValuesByColumn]:
-        """Return the raw column values of each row in an event. By default they come from the first
-        row image. With `afterwards`, they come from the image by which a later event would identify
-        the row.
+        """Return the raw column values of each row in a binlog row event. By default they come from
+        the first row image. With `afterwards`, they are the values that a later event's before
+        image would have for that row.
         """
         body = self._parse_row_event_body(event)
         data, at, found = body.event, body.rows_offset, list[RawValuesByColumn]()
@@ -151,7 +161,10 @@ class TableRowCounter:
         return found
 
     def _hash_row_images(self, body: "_RowEventBody") -> list[list[int]]:
-        """Hash the rows, in one list per image. Unused NULL bits are ignored, as servers differ."""
+        """Hash each row image in a binlog row event, and return one list of hashes per kind of
+        image (before, after). The padding bits of the NULL bitmap are ignored, because servers set
+        them differently.
+        """
         event, at = body.event, body.rows_offset
         found: list[list[int]] = [[] for _ in body.images]
         widths = [int.from_bytes(image, "little").bit_count() for image in body.images]
@@ -190,7 +203,8 @@ class TableRowCounter:
     def _count_event_rows(self, body: "_RowEventBody") -> int:
         event, at, end, rows = body.event, body.rows_offset, len(body.event), 0
         if not any(map(any, body.images)):
-            # In a minimal row image, a row of defaults has no bytes, so only one row is certain.
+            # The event has no columns, as with `binlog_row_image=MINIMAL` for a row of default
+            # values. Such rows take no bytes and cannot be counted, so assume one row.
             if at < end:
                 raise IndexError
             return 1
@@ -241,7 +255,9 @@ class TableRowCounter:
         return at
 
     def _skip_partial_update_options(self, event: bytes, at: int) -> int:
-        """Return the offset just past a partial update's options and its bitmap of JSON columns."""
+        """Return the offset after the options and the JSON column bitmap that precede each after
+        image in a PARTIAL_UPDATE_ROWS event.
+        """
         options, at = read_lenenc_int(event, at)
         return at + (self._json_columns + 7) // 8 if options & PARTIAL_JSON_OPTION_FLAG else at
 

@@ -1,7 +1,7 @@
-"""Decodes the values of row events, in the format of MySQL's own client.
+"""Decodes the column values in binlog row events for display, in the format of the `mysql` client.
 
-Decimals, dates and times are text with the column's precision. Bytes that are not text are shown in
-hexadecimal after `0x`. Layouts: `pack` in MySQL's `sql/field.cc`, `my_time.cc` and `decimal.cc`.
+Decimals, dates and times become text with the column's precision, and binary data is shown as `0x`
+and hexadecimal digits. The formats follow MySQL's `sql/field.cc`, `my_time.cc` and `decimal.cc`.
 """
 
 import datetime as dt
@@ -30,7 +30,9 @@ _TIME_OFFSET: Final = 1 << 23
 
 
 def decode_value(column: Column, data: ByteReader) -> Any:
-    """Decode the next value, which is not NULL. Raises MalformedEventError."""
+    """Read the next non-NULL value of `column` from a binlog row event, and decode it for display.
+    Raises MalformedEventError.
+    """
     decode = _DECODERS_BY_COLUMN_TYPE.get(column.type)
     if decode is None:
         raise MalformedEventError(f"column {column.name} is of the unknown type {column.type}")
@@ -89,7 +91,9 @@ def _decode_decimal_column(column: Column, raw: bytes) -> str:
 
 
 def _decode_second_fraction(digits: int, raw: bytes) -> str:
-    """Decode the fraction of a second, which has two decimal digits in each byte."""
+    """Format the fractional seconds of a binlog time value as "." and `digits` digits, or as "" if
+    `digits` is 0.
+    """
     return _format_second_fraction(int.from_bytes(raw), digits) if digits else ""
 
 
@@ -108,8 +112,8 @@ def _decode_datetime2(column: Column, raw: bytes) -> str:
 
 
 def _decode_time2(column: Column, raw: bytes) -> str:
-    """Decode a TIME2 value. A negative time is the complement of the whole number, fraction
-    included.
+    """Decode a TIME column value in the binlog's TIME2 format as `[-]HH:MM:SS[.fraction]`. The sign
+    applies to the seconds and the fraction together, so they are decoded as one number.
     """
     digits = column.metadata
     size = len(raw) - 3
@@ -165,7 +169,7 @@ def _decode_text(column: Column, raw: bytes) -> str:
 
 def _decode_char(column: Column, raw: bytes) -> str:
     if column.collation == charsets.BINARY_COLLATION_ID:
-        # A BINARY value is logged without its trailing zero bytes.
+        # Restore the trailing zero bytes of a BINARY value, which the binlog omits.
         raw = raw.ljust(column.char_bytes, b"\0")
     return decode_text_or_hex(raw, column.collation)
 

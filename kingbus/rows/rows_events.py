@@ -32,9 +32,10 @@ def _parse_column_bitmaps(bitmaps: bytes, width: int, count: int) -> tuple[tuple
 
 
 def decode_rows_event(event: memoryview, columns: int, *, bytes_max: int) -> RowsEvent:
-    """Split a row event without its checksum into its parts. Raises MalformedEventError.
+    """Split a binlog row event, given without its checksum, into its kind of change, column bitmaps
+    and row data. Raises MalformedEventError.
 
-    Compressed rows are decompressed to at most `bytes_max` bytes.
+    MariaDB's compressed rows are decompressed to at most `bytes_max` bytes.
     """
     type_, (width, bitmaps) = event[4], parse_row_event_header(event)
     if width != columns:

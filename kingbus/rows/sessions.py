@@ -1,4 +1,6 @@
-"""Defines the session settings under which this package's literals and comparisons are exact."""
+"""Defines the MySQL session settings, such as sql_mode and time_zone, that are required for SQL
+literals generated from binlog rows to store exactly the original values.
+"""
 
 from typing import Final
 
@@ -6,8 +8,8 @@ NULL: Final = "NULL"
 FLOAT_MINUS_ZERO: Final = "(-1e-60)"
 """A literal that becomes -0 in a FLOAT column. MariaDB drops the sign of a literal -0."""
 NON_STRICT_VALUE_MARK: Final = "/*lax*/"
-"""The comment that marks a value that a table can store but strict mode rejects, such as ENUM's
-error value.
+"""An SQL comment that is appended to a literal which a table can hold but strict sql_mode rejects,
+such as ENUM's error value. A statement with this comment must run with strict mode off.
 """
 
 _BASE_SQL_MODES: Final = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES"

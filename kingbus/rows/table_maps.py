@@ -1,7 +1,7 @@
-"""The columns of a table, for decoding the values in its row events.
+"""Decodes the column descriptions in binlog TABLE_MAP events, including the optional metadata
+(`binlog_row_metadata`) that `binlog.table_map` does not read.
 
-Adds the optional metadata (`binlog_row_metadata`) to what `binlog.table_map` reads. Layout: MySQL's
-`libs/mysql/binlog/event/rows_event.h`, which MariaDB also uses.
+The format follows MySQL's `libs/mysql/binlog/event/rows_event.h`, and is the same in MariaDB.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -68,9 +68,11 @@ class _OptionalMetadataType(IntEnum):
 
 @dataclass(slots=True, kw_only=True)
 class Column:
-    """A column in a table map. Attributes that the map does not show are None.
+    """A column as a binlog TABLE_MAP event describes it. Attributes that the event does not include
+    are None.
 
-    `metadata` is a little-endian number whose meaning depends on the column's type.
+    `metadata` is the type-specific metadata, such as a length or precision, as a little-endian
+    number.
     """
 
     type: int
@@ -92,9 +94,7 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MappedTable:
-    """A table as one TABLE_MAP event describes it. Its table ID changes when its definition
-    changes.
-    """
+    """The schema, name and columns of a table, as a binlog TABLE_MAP event describes them."""
 
     schema: str
     name: str
@@ -113,7 +113,9 @@ class ByteReader:
         return len(self._data) - self._at
 
     def read_bytes(self, size: int) -> bytes:
-        """Read the next `size` bytes."""
+        """Read the next `size` bytes of the binlog event. Raises MalformedEventError if fewer
+        remain.
+        """
         if not 0 <= size <= self.remaining_bytes:
             raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         self._at += size
@@ -145,7 +147,9 @@ class ByteReader:
 
 
 def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
-    """Decode a TABLE_MAP event without its checksum. Raises MalformedEventError."""
+    """Decode a binlog TABLE_MAP event, given without its checksum, into the table's name and
+    columns. Raises MalformedEventError.
+    """
     table = TableMap.decode(bytes(event))
     metadata_bytes = sum(COLUMN_METADATA_BYTES.get(type_, 0) for type_ in table.types)
     if table.column_metadata_offset + metadata_bytes > table.metadata_end:
@@ -171,10 +175,11 @@ def decode_table_map(event: memoryview, *, is_mariadb: bool) -> MappedTable:
 def _apply_optional_metadata(
     columns: list[Column], kind: int, values: ByteReader, *, is_mariadb: bool
 ) -> None:
-    """Add one kind of optional metadata to the columns that it applies to.
+    """Store one optional metadata field of a TABLE_MAP event, such as signedness or column names,
+    in `columns`.
 
-    Each kind only counts columns of certain types. MySQL 9 counts vectors as text, and MariaDB
-    counts geometries as text.
+    Most fields have values only for columns of certain types. Character sets are listed for string
+    columns, and also for VECTOR in MySQL 9 and GEOMETRY in MariaDB.
     """
     match kind:
         case _OptionalMetadataType.SIGNEDNESS:

@@ -1,4 +1,6 @@
-"""Formats dates and times as SQL literals, with as many fraction digits as the server prints."""
+"""Converts the date and time values in binlog row events into SQL literals, with as many fractional
+digits as the column has.
+"""
 
 import functools
 from collections.abc import Callable
@@ -28,8 +30,8 @@ _TWO_DIGIT_SECOND_TEXTS: Final = [f"{seconds:02d}" for seconds in range(64)]
 
 
 def make_time_formatter(column: Column, digits: int) -> SqlLiteralFormatter:
-    """Return a function that turns the column's bytes into a literal. Timestamps are written in
-    UTC.
+    """Return a function that converts a date or time column's raw bytes from a binlog row event
+    into an SQL literal with `digits` fractional digits. TIMESTAMP values are written in UTC.
     """
     match column.type:
         case FIELD_TYPE.DATETIME2:

@@ -1,4 +1,6 @@
-"""Decodes the packed decimals and times that columns and JSON share, as text."""
+"""Decodes MySQL's packed binary formats for DECIMAL, DATETIME and TIME into text. They occur both
+in binlog rows and inside binary JSON.
+"""
 
 import functools
 from collections.abc import Callable
@@ -9,7 +11,9 @@ from kingbus.rows.table_maps import ByteReader
 
 
 def decode_decimal(precision: int, scale: int, data: ByteReader) -> str:
-    """Read the next packed decimal, and return it as text. Raises MalformedEventError."""
+    """Read a DECIMAL(precision, scale) value in MySQL's packed binary format from `data`, and
+    return it as text. Raises MalformedEventError.
+    """
     size, text = decimal_layout(precision, scale)
     return text(data.read_bytes(size))
 
@@ -46,11 +50,13 @@ def decimal_layout(precision: int, scale: int) -> tuple[int, Callable[[bytes], s
 
 
 def format_packed_datetime(packed: int) -> str:
-    """Format a packed date and time without its fraction."""
+    """Format MySQL's packed integer representation of a DATETIME as `YYYY-MM-DD HH:MM:SS`."""
     months, days = divmod(packed >> 17, 32)
     return f"{months // 13:04d}-{months % 13:02d}-{days:02d} {format_packed_time(packed & 0x1FFFF)}"
 
 
 def format_packed_time(packed: int) -> str:
-    """Format a packed time as hours, minutes and seconds. The hours may have three digits."""
+    """Format MySQL's packed integer representation of a TIME as `HH:MM:SS`. The hours may have
+    three digits.
+    """
     return f"{packed >> 12:02d}:{packed >> 6 & 63:02d}:{packed & 63:02d}"

@@ -1,15 +1,15 @@
-"""Finds transactions by time, GTID, table or statement, in the log and the archive as one.
-
+"""Searches the relay's binlog, including archived files, for transactions by time, GTID, table or
+SQL text.
 | module | contains |
 |---|---|
-| `question`, `criteria`, `search` | a search: its options, its conditions, and its steps |
-| `whole_log`, `file_scan` | the files of log and archive, read in order |
-| `prefilter`, `scanner`, `descriptions` | find and describe the transactions in a file's batches |
-| `renames` | the other names of the tables that are searched for |
-| `connections` | the connection of a transaction, and restarts of the source |
-| `times`, `commit_times` | times as users type them, and as events carry them |
-| `moments`, `doubts` | a moment in the log, and times around it that contradict it |
-| `ends` | the end of the log at a transaction or moment |
-| `xa_outcomes`, `limits` | how XA transactions ended; what a search misses |
-| `ranges`, `table_log` | the bytes of chosen transactions or tables, for an undo |
+| `question`, `criteria`, `search` | a search's options, conditions and main loop |
+| `whole_log`, `file_scan` | reading local and archived binlog files in order |
+| `prefilter`, `scanner`, `descriptions` | finding and describing the matching transactions |
+| `renames` | earlier and later names of the searched tables |
+| `connections` | the connection ids of transactions, and source restarts |
+| `times`, `commit_times` | parsing times, and computing commit times |
+| `moments`, `doubts` | the binlog position for a time, and out-of-order commit times near it |
+| `ends` | the position at which a point-in-time recovery stops |
+| `xa_outcomes`, `limits` | the outcomes of XA transactions, and what a search cannot find |
+| `ranges`, `table_log` | reading chosen transactions or tables' events for an undo |
 """

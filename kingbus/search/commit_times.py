@@ -1,12 +1,12 @@
-"""The time of a transaction: when it became visible at the relay's source.
+"""Computes the commit time of each binlog transaction at the relay's source; see
+docs/reference/transaction-times.md.
 
-This is the only definition; docs/reference/transaction-times.md explains it. From MySQL 8.0.2 on, a
-GTID event has that time in microseconds. Older servers and MariaDB log the second in which the
-committing statement began, and for statements how long they took. The relay's receipt corrects
-both: nothing was committed later, and nothing much earlier if the receiver was caught up.
+From MySQL 8.0.2 on, the GTID event has that time in microseconds. Older servers and MariaDB log
+only the second in which the committing statement began, and a statement's duration. The time at
+which the relay received the transaction corrects both: the commit cannot be later, nor much earlier
+if the relay was caught up.
 
-Times are microseconds since 1970, and are read for all transactions of a batch at once. They need
-not rise along the log.
+Times are microseconds since 1970, and need not increase along the binlog.
 """
 
 from dataclasses import dataclass
@@ -25,12 +25,14 @@ from kingbus.relay.served_batch import PACKET_HEADER_BYTES, ServedBatch
 
 MICROSECONDS_PER_SECOND: Final = 1_000_000
 CLOCK_TOLERANCE_MICROSECONDS: Final = 2 * MICROSECONDS_PER_SECOND
-"""Up to this difference, the clocks of source and relay count as equal."""
+"""A commit time in the binlog is trusted if it differs by at most this much from the time at which
+the relay received the transaction, because the two servers' clocks may differ.
+"""
 _EVENT_OFFSET_IN_PACKET: Final = PACKET_HEADER_BYTES + 1
 _EXEC_TIME_OFFSET: Final = HEADER_BYTES + 4
 _HAS_ORIGINAL_TIMESTAMP_BIT: Final = 1 << (8 * GTID_TIMESTAMP_BYTES - 1)
-"""The highest bit of the commit timestamp, which says that the original server's commit timestamp
-follows.
+"""The highest bit of `immediate_commit_timestamp` in a GTID event. If it is set, the event also has
+an `original_commit_timestamp`.
 """
 _IS_NOT_GTID_EVENT: Final = np.ones(256, dtype=np.bool_)
 _IS_NOT_GTID_EVENT[
@@ -46,8 +48,8 @@ BoolArray = npt.NDArray[np.bool_]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionTimes:
-    """The times of the transactions that start in a batch, with one array element per
-    transaction.
+    """The commit and receipt times, in microseconds, of the transactions in a batch of binlog
+    events. Each field is an array with one element per transaction.
     """
 
     commit_time: Int64Array
@@ -57,14 +59,20 @@ class TransactionTimes:
     the relay received the transaction, or else the end of that second.
     """
     logged_commit_time: Int64Array
-    """The commit time according to the source's log alone, not corrected by the time of receipt."""
+    """Each transaction's commit time according to the binlog alone, without correction by the time
+    at which the relay received it.
+    """
     first: Int64Array
-    """The commit time on the original server, or when the committing statement began there."""
+    """Each transaction's commit time on the server where it originated, or, if that is not logged,
+    the time at which its committing statement began there.
+    """
     is_replicated: BoolArray
-    """Whether the transaction is known to have been committed on another server first."""
+    """Whether each transaction is known to have reached the relay's source by replication from
+    another server.
+    """
     may_have_committed_later: BoolArray
-    """Whether only the start of the committing statement is known, so that the commit may be as
-    late as `received_time`.
+    """Whether the binlog shows only when each transaction's committing statement began, so that the
+    real commit may be as late as `received_time`.
     """
     received_time: Int64Array
     """The time by which the relay had received the transaction; 0 if unknown."""
@@ -141,7 +149,9 @@ def latest_commit_time(received_time: int) -> int:
 
 
 def file_committed_by(file: FileRow, following: FileRow | None, limit: int) -> bool:
-    """Return whether all transactions of a file were committed by the time `limit`."""
+    """Return whether all transactions in the binlog `file` were certainly committed by the time
+    `limit`, in microseconds. `following` is the next file, if any.
+    """
     if file.last_time * MICROSECONDS_PER_SECOND > limit:
         return False
     if file.last_received:
@@ -154,14 +164,16 @@ def file_committed_by(file: FileRow, following: FileRow | None, limit: int) -> b
 
 
 def file_started_after(file: FileRow, limit: int) -> bool:
-    """Return whether the source began a file after the time `limit`, by every known timestamp."""
+    """Return whether all known timestamps of the binlog `file` are clearly after the time `limit`,
+    in microseconds.
+    """
     known = filter(None, (file.first_time, file.last_time, file.first_received))
     return min(known, default=0) * MICROSECONDS_PER_SECOND > limit + CLOCK_TOLERANCE_MICROSECONDS
 
 
 def _exact_commit_times(batch: ServedBatch, starts: Int64Array) -> tuple[Int64Array, Int64Array]:
-    """Return the immediate and the original commit times in GTID events, or 0 where there is
-    none.
+    """Return arrays of `immediate_commit_timestamp` and `original_commit_timestamp` from the GTID
+    events at the packet indexes `starts`, with 0 for an event that has none.
     """
     places, types = batch.offsets[starts] + _EVENT_OFFSET_IN_PACKET, batch.event_types[starts]
     plain = (types == EventType.GTID) | (types == EventType.ANONYMOUS_GTID)
@@ -172,7 +184,8 @@ def _exact_commit_times(batch: ServedBatch, starts: Int64Array) -> tuple[Int64Ar
     if (has_original := immediate >= _HAS_ORIGINAL_TIMESTAMP_BIT).any():
         immediate = immediate & (_HAS_ORIGINAL_TIMESTAMP_BIT - 1)
         second = batch.read_integers_at(at + GTID_TIMESTAMP_BYTES, GTID_TIMESTAMP_BYTES)
-        # Use the original timestamp only if it is set, because a replica of an older server logs 0.
+        # Fall back to `immediate_commit_timestamp` if `original_commit_timestamp` is 0, which a
+        # replica logs when its source is too old to supply it.
         original = np.where(has_original & (second > 0), second, immediate)
     for number in np.flatnonzero(types == EventType.GTID_TAGGED).tolist():
         try:
@@ -187,18 +200,19 @@ def _exact_commit_times(batch: ServedBatch, starts: Int64Array) -> tuple[Int64Ar
 def _times_from_headers(
     batch: ServedBatch, starts: Int64Array, packets: int
 ) -> tuple[Int64Array, Int64Array, BoolArray]:
-    """Estimate the times of transactions from event headers, in whole seconds.
+    """Estimate commit times in whole seconds from event headers, for transactions whose GTID events
+    have no commit timestamp.
 
-    The results are when each committing statement began, the last second in which the transaction
-    is known to have run, and whether that second is its end. A statement's `exec_time` is the
-    server's clock minus the event's timestamp. So their sum is right on a replica too, and after
-    SET TIMESTAMP.
+    Return three arrays: when each committing statement began, the last second in which the
+    transaction is known to have run, and whether that second is its end. A statement's end is its
+    timestamp plus `exec_time`, which is correct even on a replica or after SET TIMESTAMP.
     """
     begins = np.flatnonzero(batch.begins_event[:packets])
     places, types = batch.offsets[begins] + _EVENT_OFFSET_IN_PACKET, batch.event_types[begins]
     firsts = np.searchsorted(begins, starts)
     lasts = np.append(firsts[1:], len(begins)) - 1
-    # Without a GTID event, only the last event shows when a transaction was committed.
+    # Take each transaction's time from its GTID event, or, if it has none, from its last event,
+    # which is the commit.
     begun = batch.read_integers_at(
         places[np.where(_IS_NOT_GTID_EVENT[types[firsts]], lasts, firsts)], 4
     )

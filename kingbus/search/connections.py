@@ -1,8 +1,9 @@
-"""Finds the id of the connection that made a transaction, and source restarts, which reuse ids.
+"""Finds the id of the client connection that wrote a binlog transaction, and detects source
+restarts, after which connection ids are reused.
 
-Every statement in the log has the connection id, and MySQL begins each transaction with a
-statement. MariaDB logs no BEGIN. From 11.5 on its GTID event has the id; before that, a transaction
-with only row events has none.
+Every QUERY event has the id, and MySQL starts each transaction with one (BEGIN). MariaDB logs no
+BEGIN, and has the id in the GTID event only from 11.5 on, so its older row-only transactions have
+none.
 """
 
 from collections.abc import Sequence
@@ -71,7 +72,10 @@ def read_connection_id(event: bytes) -> int:
 def read_connection_ids(
     batch: ServedBatch, starts: Int64Array, count: int, *, crc_bytes: int
 ) -> Int64Array:
-    """Return the first connection id in each transaction that begins at the packets `starts`."""
+    """Return the id of the client connection that wrote each transaction which begins at the packet
+    indexes `starts` of a batch of binlog events. Unknown ids are CONNECTION_ID_NOT_LOGGED or
+    CONNECTION_ID_NOT_READ.
+    """
     types = get_packet_event_types(batch, count)
     naming = np.flatnonzero(_IS_QUERY_EVENT[types] | (types == EventType.TRANSACTION_PAYLOAD))
     firsts = np.append(naming, count)[np.searchsorted(naming, starts)]
@@ -127,10 +131,10 @@ async def find_files_after_restart(log: ReadableBinlog, first: str, last: str) -
 
 
 def _is_next_file(former: FileRow, file: FileRow) -> bool:
-    """Return whether `file` is the next binlog file that the same source wrote after `former`.
+    """Return whether `file` directly follows the binlog file `former` on the same source server.
 
-    A source does not send an empty file again, and a missing file may be the one that showed a
-    restart.
+    If a file in between is missing, it may have been the first after a restart of the source, so a
+    restart cannot be ruled out.
     """
     one, two = (each.name.rpartition(".")[2] for each in (former, file))
     is_next = one.isdecimal() and two.isdecimal() and int(one) + 1 == int(two)
@@ -138,7 +142,9 @@ def _is_next_file(former: FileRow, file: FileRow) -> bool:
 
 
 async def _is_first_after_restart(log: ReadableBinlog, file: FileRow) -> bool:
-    """Return whether the file is the first after a server's start; only then is `created` set."""
+    """Return whether the source wrote this binlog file right after starting up, which is the only
+    case in which its FORMAT_DESCRIPTION event has a `created` time.
+    """
     if file.description:
         return bool(FormatDescription.decode(file.description).created)
     batch = await log.read_start(file)

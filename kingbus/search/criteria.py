@@ -1,4 +1,6 @@
-"""The conditions of a search, and the description of each transaction found."""
+"""Defines the conditions of a search for binlog transactions, and the description of a transaction
+that was found.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -11,16 +13,17 @@ from kingbus.statements.statement import ALL_TABLES, Table
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchCriteria:
-    """The conditions of a search. A transaction must meet all of them; defaults allow everything.
+    """The conditions of a search for binlog transactions. A transaction must meet all of them, and
+    the defaults match everything.
 
-    `kind` is one of `statement.CHANGE_KINDS`. If both `tables` and `kind` are given, one of the
-    tables must have been changed in that way. `text` is matched as described in `phrases`. `since`
-    and `until` are inclusive times in microseconds. `position` is where the transaction begins in
-    its file. `min_rows` counts the rows of `tables` and `kind`, and is met if the number of rows is
-    unknown. A transaction whose connection the log does not name never meets `connection`.
+    `kind` is a kind of change from `statement.CHANGE_KINDS`; with `tables`, one of those tables
+    must have been changed in that way. `text` is SQL text, matched as described in `phrases`.
+    `since` and `until` are inclusive times in microseconds. `position` is the transaction's start
+    in its binlog file. `min_rows` counts the rows that match `tables` and `kind`, and is met if the
+    count is unknown. `connection` never matches a transaction without a logged connection id.
 
-    `patterns` is set for a list with wildcards or exclusions. The list then adds to `tables`, which
-    has the tables and schemas that the list names in full, and its exclusions apply to both.
+    `patterns` is set if the table list has wildcards or exclusions. It selects tables in addition
+    to `tables`, and its exclusions apply to both.
     """
 
     tables: tuple[Table, ...] = ()
@@ -36,7 +39,9 @@ class SearchCriteria:
 
     @classmethod
     def for_table_patterns(cls, patterns: TablePatterns) -> Self:
-        """Make the criteria for changes of the tables in a list, whatever their case is."""
+        """Create search criteria for the transactions that change any table matching `patterns`,
+        ignoring letter case.
+        """
         tables = [Table(db, name or ALL_TABLES) for db, name in patterns.exact_names]
         if not has_wildcards_or_exclusions(patterns.texts):
             return cls(tables=tuple(tables))
@@ -46,13 +51,13 @@ class SearchCriteria:
 
     @property
     def has_table_condition(self) -> bool:
-        """Whether there is a condition on the changed tables."""
+        """Whether the search is limited to transactions that change certain tables."""
         return bool(self.tables or self.patterns)
 
     @property
     def candidate_tables(self) -> tuple[Table, ...]:
-        """The tables and whole schemas that cover every allowed table; empty if any schema may
-        match.
+        """The tables and whole schemas outside of which no change can match this search, for
+        quickly ruling out binlog events. Empty if tables of any schema may match.
         """
         found = dict.fromkeys(self.tables)
         for pattern in self.patterns.inclusions if self.patterns else ():
@@ -72,7 +77,8 @@ class SearchCriteria:
             return not self.tables or any(map(table.may_be_same_table, self.tables))
         if _matches_patterns(self.patterns, table):
             return True
-        # Check `tables` too, because the other names of a renamed table are only listed there.
+        # The table matches no pattern, but it may be an earlier or later name of a searched table
+        # that was renamed. Such names are listed only in `tables`.
         is_named = any(
             table.may_be_same_table(each) for each in self.tables if each.name != ALL_TABLES
         )
@@ -88,13 +94,14 @@ def _matches_patterns(patterns: TablePatterns, table: Table) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FoundTransaction:
-    """A transaction that a search has found.
+    """The description of a binlog transaction that a search has found.
 
-    `time` is in microseconds, `gtid` is "" for an anonymous transaction, and `position` is where
-    the transaction begins. `changes` has the numbers of changed rows by kind. `rows` is their sum,
-    or None if the log does not show it, as for statements. `statement` is the beginning of the
-    first statement. A prepared XA transaction has an `xid`, and `xa_outcomes` sets `xa_outcome` to
-    its outcome. `thread_id` equals `connection`, but is set only for a transaction with statements.
+    `time` is the commit time in microseconds, `gtid` is "" for an anonymous transaction, and
+    `position` is its start in `file`. `changes` has the numbers of changed rows by kind, and `rows`
+    is their sum, or None if unknown, as with statement-based logging. `statement` is the beginning
+    of the first SQL statement. A prepared XA transaction has an `xid` and later an `xa_outcome`.
+    `thread_id` equals the connection id `connection`, but is set only if the transaction has SQL
+    statements.
     """
 
     time: int

@@ -1,4 +1,6 @@
-"""Reads one transaction's events: its tables, the rows changed, and its statements."""
+"""Summarizes a binlog transaction for a search, by reading from its events the tables, the number
+of changed rows, and the SQL text.
+"""
 
 from collections import OrderedDict
 from struct import Struct
@@ -18,9 +20,11 @@ from kingbus.statements.phrases import get_cached_search_phrase
 from kingbus.statements.statement import DDL, QUERY_EVENT_TYPES, Table, is_begin, parse_query_event
 
 CACHED_TABLE_MAPS_MAX: Final = 4096
-"""The maximum number of cached table descriptions."""
+"""The maximum number of decoded TABLE_MAP events that a binlog search keeps in its cache."""
 STATEMENT_CHARS_MAX: Final = 1000
-"""The most characters that are kept of a statement's text."""
+"""A binlog search result shows at most this many characters of the transaction's first SQL
+statement.
+"""
 PENDING_ROW_EVENT_BYTES_MAX: Final = 4 << 20
 _SERVER_ID_OFFSET: Final = 5
 # Keep these event types as plain integers, because looking up enumeration members is slow.
@@ -44,7 +48,8 @@ two parts.
 
 def read_annotated_statement(event: bytes) -> str:
     """Return the statement in a ROWS_QUERY or ANNOTATE_ROWS event."""
-    # In ROWS_QUERY the text follows a length byte, which is wrong for longer texts.
+    # A ROWS_QUERY event has a one-byte length before its SQL text. Skip that byte and read to the
+    # event's end, because the length overflows for long statements.
     return event[HEADER_BYTES + (event[4] == EventType.ROWS_QUERY) :].decode(errors="replace")
 
 
@@ -79,13 +84,15 @@ class TableMapCache:
 
 
 class TransactionSummary:
-    """The description of one transaction, from the events read so far."""
+    """Collects a binlog transaction's tables, row counts and SQL text as its events are read, and
+    decides whether it matches a search.
+    """
 
     def __init__(
         self, tables: TableMapCache, criteria: SearchCriteria, *, counts: bool = True
     ) -> None:
-        """Start an empty description. Without `counts` the rows are not counted, which is
-        faster.
+        """Start summarizing one binlog transaction for a search with these `criteria`. With
+        `counts=False`, changed rows are not counted, which is faster.
         """
         self.changes: dict[tuple[Table, str], int] = {}
         """The number of changed rows by table and kind. A statement with an unknown number of rows
@@ -97,7 +104,9 @@ class TransactionSummary:
         self.thread_id: int | None = None
         self.connection = CONNECTION_ID_NOT_LOGGED
         self.xid = ""
-        """The XID, if this is an XA transaction that is only prepared here."""
+        """The XID if this binlog transaction is the PREPARE phase of an XA transaction, and
+        otherwise "".
+        """
         self.is_counted = counts
         self._says_text = not criteria.text
         self._is_unreadable = self._has_unknown_tables = False
@@ -125,7 +134,9 @@ class TransactionSummary:
 
     @property
     def matches_any_connection(self) -> bool:
-        """Whether the transaction matches if the condition on its connection is ignored."""
+        """Whether the transaction meets all conditions of the search except the condition on its
+        connection id.
+        """
         kind = self._criteria.kind
         if self._is_unreadable:
             return True
@@ -147,7 +158,9 @@ class TransactionSummary:
         )
 
     def rows(self) -> int | None:
-        """Return the number of changed rows, or None if it is unknown."""
+        """Return the number of rows that the transaction changed, or None if it is unknown, as with
+        statement-based logging.
+        """
         self._count_pending_rows()
         return sum(self.kinds.values()) if self.is_counted else None
 
@@ -166,7 +179,9 @@ class TransactionSummary:
         return DDL if DDL in self.kinds else max(self.kinds, key=self.kinds.__getitem__, default="")
 
     def add_event(self, event: bytes, *, is_whole: bool = True) -> None:
-        """Read the next event, without its checksum; for a very large one, only the first part."""
+        """Add the transaction's next binlog event, without its checksum, to the summary. For an
+        event that spans several packets, pass its first part with `is_whole=False`.
+        """
         self._payload = PayloadReader() if event[4] == _PAYLOAD_EVENT_TYPE else None
         if self._payload is None:
             self._read_event(event, is_whole=is_whole)
@@ -174,8 +189,8 @@ class TransactionSummary:
             self.read_event_part(event)
 
     def read_event_part(self, part: bytes) -> None:
-        """Read the next part of a very large event. Only compressed transactions need such
-        parts.
+        """Add the next part of a compressed transaction (TRANSACTION_PAYLOAD event) to the summary.
+        Continuations of other large events are ignored.
         """
         if self._payload is None:
             return
@@ -188,7 +203,9 @@ class TransactionSummary:
             self.is_counted = False
 
     def _read_event(self, event: bytes, *, is_whole: bool) -> None:
-        """Read an event. If that fails, only the number of rows becomes unknown."""
+        """Add one uncompressed binlog event to the transaction's summary. A malformed event raises
+        no error, and only makes the row count unknown.
+        """
         type_ = event[4]
         self.server_id = self.server_id or int.from_bytes(
             event[_SERVER_ID_OFFSET : _SERVER_ID_OFFSET + 4], "little"
@@ -220,12 +237,13 @@ class TransactionSummary:
     def _read_rows(self, event: bytes, *, is_whole: bool) -> None:
         table = self._tables.get(table_id(event))
         if table is None:
-            # Ignore a row event without a known table, because the last event of a statement may
-            # only mark its end.
+            # Ignore a row event whose table id had no TABLE_MAP event, because MySQL may log such
+            # an empty event just to mark the end of a statement.
             return
         kind = ROW_EVENTS[event[4]]
         name = Table(table.schema, table.name)
-        # An event of 16 MiB has one row, because servers start new events much earlier.
+        # Count a row event of 16 MiB or more, of which only the start is available, as one row.
+        # Servers put several rows only into much smaller events.
         self._add_changed_rows(name, kind, 0 if is_whole else 1)
         if is_whole and self.is_counted:
             self._uncounted.setdefault((name, kind, id(table)), (table, []))[1].append(event)
@@ -234,7 +252,9 @@ class TransactionSummary:
                 self._count_pending_rows()
 
     def _count_pending_rows(self) -> None:
-        """Count the rows of the collected events, which is faster for many at once."""
+        """Count the rows in the buffered row events, and add them to the transaction's totals.
+        Events are buffered because counting many at once is faster.
+        """
         uncounted, self._uncounted, self._uncounted_bytes = self._uncounted, {}, 0
         try:
             for (name, kind, _), (table, events) in uncounted.items():

@@ -16,8 +16,8 @@ from kingbus.search.commit_times import MICROSECONDS_PER_SECOND, BoolArray, Tran
 
 @dataclass(frozen=True, slots=True)
 class _Transaction:
-    """One transaction, identified by its index (`index_in_batch`) among those that start in the
-    batch.
+    """One transaction in a batch of binlog events, with its commit times. `index_in_batch` counts
+    the transactions that start in that batch, from 0.
     """
 
     batch: ServedBatch
@@ -54,10 +54,11 @@ class _Transaction:
 
 
 class EndUncertainty:
-    """Collects evidence that cutting the log off at the time `limit` may include or exclude the
-    wrong transactions.
+    """Collects evidence that a point-in-time recovery to the time `limit` may include or exclude
+    the wrong transactions, so that the user can be warned.
 
-    Pass the transactions before the cut-off, and then some after it, in log order.
+    Pass the transactions before the recovery's stopping point, and then some after that point, in
+    binlog order.
     """
 
     def __init__(self, limit: int) -> None:
@@ -79,8 +80,9 @@ class EndUncertainty:
         self._is_skipped = False
 
     def record_before_end(self, batch: ServedBatch, times: TransactionTimes, count: int) -> None:
-        """Record the first `count` transactions of a batch of events, which lie before the
-        recovery's cut-off.
+        """Record the first `count` transactions of a batch of binlog events as included in a
+        point-in-time recovery, and note whether the last of them have timestamps after the
+        requested time.
         """
         if not count:
             return
@@ -91,16 +93,17 @@ class EndUncertainty:
             self._ahead = _Transaction(batch, times, count - ahead) if ahead else None
 
     def record_last_before_end(self, batch: ServedBatch, times: TransactionTimes) -> None:
-        """Record the batch's last transaction as the last before the recovery's cut-off, if the
-        search skipped that transaction.
+        """Record the last transaction of a batch of binlog events as the last transaction that a
+        point-in-time recovery includes, unless that transaction is already recorded.
         """
         last = _Transaction(batch, times, len(times.commit_time) - 1)
         if self._last is None or self._last.gtid != last.gtid:
             self._last, self._ahead, self._is_skipped = last, None, True
 
     def record_after_end(self, batch: ServedBatch, times: TransactionTimes, place: int) -> None:
-        """Record the transactions of a batch of events from index `place` on, which lie after the
-        recovery's cut-off.
+        """Record the transactions of a batch of binlog events, from index `place` on, as excluded
+        from a point-in-time recovery, and note those that may have been committed by the requested
+        time.
         """
         self._next = self._next or _Transaction(batch, times, place)
         is_early = np.minimum(times.commit_time, times.first)[place:] <= self.limit
@@ -109,15 +112,15 @@ class EndUncertainty:
             if early:
                 self._behind = _Transaction(batch, times, place + early - 1)
             self._is_past = early < len(is_early)
-        # Ignore a statement that merely began early and is known to have ended late, because it
-        # rightly lies after the cut-off.
+        # Ignore a transaction that began before the requested recovery time but is known to have
+        # committed after that time, because the recovery is right to exclude it.
         is_early &= (times.is_replicated | (times.commit_time <= self.limit))[place:]
         if self._is_past and self._stray is None and is_early.any():
             self._stray = _Transaction(batch, times, place + int(is_early.argmax()))
 
     def sentence(self) -> str:
-        """Return a warning with advice if the recovery's cut-off is uncertain, and otherwise "".
-        The text has no final full stop.
+        """Return a warning with advice if the point-in-time recovery may stop at the wrong
+        transaction, and otherwise "". The text has no final full stop.
         """
         reasons = [
             each for each in (self._why_end_may_be_late(), self._why_end_may_be_early()) if each
@@ -176,7 +179,8 @@ def _count_leading_true(flags: BoolArray) -> int:
 
 
 def _format_time(time: int) -> str:
-    # Cap the value to a valid date, because a session can set any timestamp.
+    # Cap the seconds so that `datetime` can represent them, because a MySQL session can log any
+    # value with SET TIMESTAMP.
     seconds = min(time // MICROSECONDS_PER_SECOND, 1 << 37)
     moment = datetime.fromtimestamp(seconds, UTC) + timedelta(
         microseconds=time % MICROSECONDS_PER_SECOND

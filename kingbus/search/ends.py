@@ -1,6 +1,7 @@
-"""Finds the end of the log as it was at a moment, or right before or after a transaction.
+"""Finds the binlog position at which a point-in-time recovery must stop, given a time or a GTID.
 
-Files and batches are skipped by their index rows; packets are read only where the end may be.
+The log's index is used to skip files and batches of events; events are read only near the stopping
+point.
 """
 
 import time
@@ -26,17 +27,21 @@ from kingbus.state.gaps import purged_before_first_file
 
 
 class LogEndNotFoundError(KingbusError):
-    """The requested cut-off (a time or a GTID) cannot be found in the log. The message says why."""
+    """The time or GTID at which a point-in-time recovery should stop cannot be found in the binlog.
+    The message says why.
+    """
 
 
 class NoEarlierTransactionError(LogEndNotFoundError):
-    """Nothing precedes the requested transaction, because it is the first transaction in the log
-    and the archive.
+    """A recovery was asked to stop before a transaction, but that transaction is the oldest in the
+    stored and archived binlog files, so there is nothing to replay.
     """
 
 
 def time_before_log_error(moment: float, files: Sequence[FileRow]) -> LogEndNotFoundError:
-    """Build the error for a Unix time that is before every transaction in the log's files."""
+    """Build the error that says that the requested Unix time `moment` is earlier than every
+    transaction in the binlog `files`.
+    """
     if not files:
         return LogEndNotFoundError("the log has no transactions yet")
     return LogEndNotFoundError(
@@ -73,10 +78,11 @@ async def find_recovery_end(
     after: GtidSet | None = None,
     until: float | None = None,
 ) -> LogEnd:
-    """Find the end of the log right before or after one transaction, or at the Unix time `until`.
+    """Find the binlog position at which a point-in-time recovery must stop: just before the GTID
+    `before`, just after the GTID `after`, or at the Unix time `until`.
 
-    Give exactly one of the three; MariaDB's `0-1-9` means that transaction alone. With `until` the
-    log ends before the first transaction that may have been committed later. Raises
+    Give exactly one of the three; MariaDB's `0-1-9` means that transaction alone. With `until`, the
+    recovery stops before the first transaction that may have been committed later. Raises
     LogEndNotFoundError, PurgedWhileReadingError and SnapshotInstallingError.
     """
     assert sum(each is not None for each in (before, after, until)) == 1
@@ -117,11 +123,13 @@ def _check_sequence_is_highest(end: LogEnd) -> None:
 async def find_end_at_time(
     log: ReadableBinlog, until: float, *, received_until: float | None = None
 ) -> RecoveryEndAtTime:
-    """Find the end of the log as it was at the Unix time `until`.
+    """Find the binlog position at which a point-in-time recovery to the Unix time `until` must
+    stop.
 
-    `received_until` is the last time at which the log had everything from the source, if known.
-    Determine it before this call, because later arrivals may have been committed earlier. Raises
-    LogEndNotFoundError, PurgedWhileReadingError and SnapshotInstallingError.
+    `received_until` is the last time at which the relay had received everything from the source, if
+    known. Determine that time before this call, because transactions that arrive later may have
+    been committed earlier. Raises LogEndNotFoundError, PurgedWhileReadingError and
+    SnapshotInstallingError.
     """
     found: RecoveryEndAtTime | None = None
     with log.guard_long_read():
@@ -146,11 +154,11 @@ class _EndSearch:
     async def _last_end_before_file(
         self, number: int, doubts: EndUncertainty | None = None
     ) -> LogEnd | None:
-        """Return the position after the last transaction in the files before the file `number`, or
-        None.
+        """Return the binlog position and GTID set after the last transaction that precedes the
+        binlog file with index `number`, or None if there is no such transaction.
 
-        The result's GTID set includes the transactions missing in accepted gaps from there to that
-        file, because a recovery needs them too.
+        The GTID set also includes the transactions between there and that file which the relay
+        never received and whose loss an operator accepted, because a recovery needs them too.
         """
         for file in reversed(self._files[:number]):
             scan = FileScan(self._log, file)
@@ -205,8 +213,8 @@ class _EndSearch:
         return end
 
     def _find_file_with_gtid(self, gtids: GtidSet, name: str) -> int:
-        """Return the number of the file that contains this transaction. Raises
-        LogEndNotFoundError.
+        """Return the index of the binlog file that contains the single GTID in `gtids`. Raises
+        LogEndNotFoundError if the transaction was purged or never received.
         """
         state = self._log.state
         if purged_before_first_file(state).contains(gtids):
@@ -253,8 +261,9 @@ class _EndSearch:
         doubt = doubts.sentence()
         if later is not None or until <= received_until:
             return RecoveryEndAtTime(end=end, uncertainty_warning=doubt)
-        # The last transaction's time has only seconds, so more may have been committed in that
-        # second.
+        # Count the binlog as complete only up to one second before the last transaction's
+        # timestamp. That timestamp has whole seconds, so the source may have committed more in the
+        # same second.
         received_until = max(received_until, end.time - 1)
         return RecoveryEndAtTime(
             end=end, is_log_complete=False, received_until=received_until, uncertainty_warning=doubt
@@ -262,8 +271,10 @@ class _EndSearch:
 
 
 def _single_gtid(gtids: GtidSet) -> tuple[bytes, str, int]:
-    """Return the single GTID that a set names. A parsed MariaDB GTID includes all earlier
-    numbers.
+    """Return the UUID, tag and number of the only GTID in the set, or raise LogEndNotFoundError.
+
+    MariaDB's `0-1-9` is parsed as the range 1 to 9, so for such a range the last number is
+    returned.
     """
     runs = list(islice(gtids.runs(), 2))
     if len(runs) == 1:
@@ -274,7 +285,9 @@ def _single_gtid(gtids: GtidSet) -> tuple[bytes, str, int]:
 
 
 def _transaction_index(batch: ServedBatch, uuid: bytes, tag: str, number: int) -> int:
-    """Return a transaction's index among those that start in the batch."""
+    """Return the index, from 0, of the transaction with the given GTID among the transactions that
+    start in this batch of binlog events.
+    """
     place = 0
     for run in batch.batch_metadata.gtid_runs:
         if (run.uuid, run.tag) == (uuid, tag) and run.first <= number <= run.last:

@@ -1,7 +1,7 @@
-"""Scans one file for a position between two of its transactions.
+"""Scans one binlog file, and tracks the executed GTID set, so that callers can get the position and
+GTID set between any two transactions.
 
-The scan tracks the GTID set executed up to each position. This module must not depend on what is
-searched for.
+This module must not depend on the search criteria.
 """
 
 from collections.abc import Iterable
@@ -46,7 +46,7 @@ _NON_TRANSACTION_EVENT_TYPES: Final = frozenset(
         EventType.START_ENCRYPTION,
     }
 )
-"""The event types that occur between transactions."""
+"""The binlog event types that belong to no transaction, such as ROTATE and FORMAT_DESCRIPTION."""
 
 
 class FileScan:
@@ -59,10 +59,11 @@ class FileScan:
         encoded = log.state.previous_gtids(file)
         if not encoded:
             raise PurgedWhileReadingError(f"{file.served_name} has been purged")
-        # This is the GTID set that was executed before the last index row that the scan passed.
+        # This GTID set holds the transactions that precede the most recently scanned batch of
+        # binlog events.
         self._executed = GtidSet.decode(encoded)
-        # These are the MariaDB GTID positions before and after the last index row that the scan
-        # passed.
+        # These are the MariaDB GTID positions before (`_position`) and after (`_passed`) the most
+        # recently scanned batch of binlog events.
         self._position = self._passed = mariadb_position_at_end(self._executed, file.fallen)
         self._current: IndexedBatchMetadata | None = None
         self._last: IndexedBatchMetadata | None = None
@@ -71,10 +72,8 @@ class FileScan:
         self._last_begun_batch: ServedBatch | None = None
 
     async def next_row(self) -> IndexedBatchMetadata | None:
-        """Advance to the file's next index row and return it, or return None at the end of the
-        file.
-
-        Raises PurgedWhileReadingError.
+        """Advance to the next batch of events in the binlog file, and return the batch's metadata,
+        or None at the end of the file. Raises PurgedWhileReadingError.
         """
         if self._current is not None:
             await self._advance_past_row(self._current)
@@ -138,8 +137,8 @@ class FileScan:
         return await self._build_log_end(batch, executed, self._passed, stop=stop)
 
     async def end_of_last_transaction(self) -> LogEnd | None:
-        """Return the position and GTID set after the last transaction that the scan has passed, or
-        None if there is none.
+        """Return the binlog position and executed GTID set after the last transaction scanned so
+        far in this file, or None if no transaction has been scanned.
         """
         if self._last is None:
             return None
@@ -162,8 +161,8 @@ class FileScan:
         return row, batch.position_of(int(batch.transaction_packets[place - 1]))
 
     async def last_transaction_start(self) -> tuple[IndexedBatchMetadata, int] | None:
-        """Return the row and start position of the last transaction that the scan has passed, or
-        None.
+        """Return where the last transaction scanned so far begins: the metadata of its batch of
+        events, and its binlog position. Return None if no transaction has been scanned.
         """
         if self._last_begun is None:
             return None
@@ -214,14 +213,16 @@ class FileScan:
 
 
 def _last_commit_time(batch: ServedBatch, packets: int, file: FileRow) -> int:
-    """Return the commit time of the last transaction that starts in the first `packets`, or 0."""
+    """Return the commit time, in microseconds, of the last transaction that starts in the first
+    `packets` packets of a batch of binlog events, or 0 if none starts there.
+    """
     times = commit_times(batch, packets, file=file)
     return int(times[-1]) if len(times) else 0
 
 
 def trim_to_transaction_end(batch: ServedBatch, stop: int) -> int:
-    """Move `stop` back over events between transactions, to the packet after the last
-    transaction.
+    """Decrease the packet index `stop` until the packet before it belongs to a transaction,
+    skipping trailing binlog events such as ROTATE, and return the new index.
     """
     while stop and batch.event_type(stop - 1) in _NON_TRANSACTION_EVENT_TYPES:
         stop -= 1
@@ -229,12 +230,14 @@ def trim_to_transaction_end(batch: ServedBatch, stop: int) -> int:
 
 
 def position_of_packet(batch: ServedBatch, packet: int) -> int:
-    """Return the position of the event that begins with this packet, or the end of the batch."""
+    """Return the binlog position of the event that begins at packet index `packet`. For an index
+    past the last packet, return the position at which the batch of events ends.
+    """
     return batch.position_of(packet) if packet < batch.count else batch.batch_metadata.end_position
 
 
 def row_starts_transaction(row: IndexedBatchMetadata) -> bool:
-    """Return whether a committed transaction starts in the events that this row of the log's index
-    covers.
+    """Return whether a committed transaction starts in the batch of binlog events that `row`
+    describes.
     """
     return row.batch_row.first_transaction < row.batch_row.packets

@@ -1,4 +1,6 @@
-"""Explains what a search could not see, so that its result is not mistaken for a complete one."""
+"""Builds the warnings that tell a user why a binlog search may have missed transactions, for
+example because the relay lags behind its source.
+"""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -10,12 +12,14 @@ from kingbus.statements.statement import DDL
 from kingbus.texts import format_count_with_noun
 
 SOURCE_SILENCE_SECONDS_MAX: Final = 5
-"""A connected source sends events or heartbeats more often than this."""
+"""After this many seconds without an event or heartbeat from the source server, a binlog search
+warns that its results may be incomplete.
+"""
 
 
 class SearchWarningCode(StrEnum):
-    """The codes of the warnings about what a search could not see. The values are part of the
-    API.
+    """The reasons why the result of a binlog search may be incomplete or misleading. The values are
+    part of the admin API.
     """
 
     BEHIND = "behind"
@@ -32,22 +36,28 @@ class SearchWarningCode(StrEnum):
 
 
 SearchWarnings = dict[SearchWarningCode, str]
-"""The warnings of a search, as a sentence for each code. Empty sentences are ignored."""
+"""The warnings of a binlog search, as a mapping from warning code to message. Empty messages are
+ignored.
+"""
 
 
 def join_search_warnings(limits: SearchWarnings) -> str:
-    """Join the sentences into one warning."""
+    """Join the non-empty warning messages of a binlog search with semicolons."""
     return "; ".join(filter(None, limits.values()))
 
 
 def warnings_as_json(limits: SearchWarnings) -> dict[str, Any]:
-    """Return the `warning` and `warnings` fields for the last line of a search's JSON answer."""
+    """Return the warnings of a binlog search as two JSON fields: `warning` (all messages joined, or
+    null) and `warnings` (a list of codes and messages).
+    """
     coded = [{"code": code.value, "text": text} for code, text in limits.items() if text]
     return {"warning": join_search_warnings(limits) or None, "warnings": coded}
 
 
 def explain_unlogged_changes(criteria: SearchCriteria) -> str:
-    """Explain which matching changes a search with these criteria cannot find, or return ""."""
+    """Return hints for a binlog search that found nothing: which changes these criteria cannot
+    find, such as those made with sql_log_bin=0. Return "" if no hint applies.
+    """
     reasons = []
     if criteria.text and criteria.kind != DDL:
         reasons.append(
@@ -75,7 +85,9 @@ def explain_unlogged_changes(criteria: SearchCriteria) -> str:
 
 
 def warn_unknown_connection(count: int) -> str:
-    """Warn of `count` possible matches whose connection is not logged; "" for none."""
+    """Return a warning that a search by connection id left out `count` transactions because the
+    binlog does not record their connection id. Return "" if `count` is 0.
+    """
     if not count:
         return ""
     return (
@@ -86,11 +98,11 @@ def warn_unknown_connection(count: int) -> str:
 
 
 def explain_receiver_lag(receiver: Mapping[str, Any], *, until: float | None, now: float) -> str:
-    """Explain why the relay may lack transactions up to `until`, or return "" if nothing suggests
-    it.
+    """Return a warning for a binlog search if the relay may not yet have received all of the
+    source's transactions up to the Unix time `until`, or else "".
 
-    `receiver` is the status of the leader's receiver, which has fewer keys if the leader runs an
-    earlier version.
+    `receiver` is the status of the leader's replication connection to the source. It has fewer keys
+    if the leader runs an earlier kingbus version.
     """
     complete, last = (
         _parse_unix_time(receiver.get(key)) for key in ("received_until", "last_received")

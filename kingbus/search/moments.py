@@ -1,7 +1,7 @@
-"""Finds the position of a moment in the log: the first transaction that may have committed later.
+"""Finds the first transaction in the binlog that may have been committed after a given time.
 
-Commit times need not rise along the log, so only transactions that were received before the moment
-are skipped unread.
+Commit times need not increase through the binlog, so a transaction is skipped without being read
+only if the relay received it before the given time.
 """
 
 from dataclasses import dataclass
@@ -25,8 +25,8 @@ then reads the events in order.
 """
 LOOKAHEAD_BYTES: Final = 16 << 20
 LOOKAHEAD_INDEX_ROWS: Final = 4096
-"""How many bytes and index rows after a recovery's cut-off are searched for transactions with
-earlier timestamps.
+"""After finding where a point-in-time recovery stops, the search reads at most this many further
+bytes and batches of events, to warn about transactions with earlier timestamps.
 """
 
 
@@ -45,7 +45,9 @@ class FirstLaterTransaction:
 
 
 class CommitTimeSearch:
-    """A search by time in the log's current files, numbered from 0. Times are in microseconds."""
+    """Searches the binlog files for transactions by commit time. Files are identified by their
+    index in `files`, and times are in microseconds.
+    """
 
     def __init__(self, log: ReadableBinlog) -> None:
         self._log = log
@@ -54,9 +56,11 @@ class CommitTimeSearch:
     async def find_first_committed_after(
         self, limit: int, doubts: EndUncertainty | None = None
     ) -> FirstLaterTransaction | None:
-        """Find the first transaction that may have been committed after the time `limit`, or None.
+        """Find the first transaction that may have been committed after the time `limit`
+        (microseconds), or None.
 
-        The transactions that are read before it are recorded in `doubts`.
+        The earlier transactions that are read on the way are passed to `doubts`, which builds the
+        warning about ambiguous commit times.
         """
         for number in await self.files_with_commits_after(limit):
             file = self.files[number]
@@ -102,7 +106,9 @@ class CommitTimeSearch:
             first = 0
 
     async def files_with_commits_after(self, limit: int) -> list[int]:
-        """Return the numbers of the files that may have a transaction committed after `limit`."""
+        """Return the indexes in `self.files` of the binlog files that may contain a transaction
+        committed after the time `limit` (microseconds).
+        """
         following = [*self.files[1:], None]
         left = [
             number

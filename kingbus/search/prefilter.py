@@ -1,6 +1,6 @@
-"""Finds the events of a batch that may match a search, all at once, with numpy.
+"""Speeds up a binlog search by using numpy to rule out the events that cannot match.
 
-No match is missed; candidates are read afterwards to verify them.
+No matching event is ruled out. The caller parses the remaining events to verify them.
 """
 
 from functools import reduce
@@ -33,7 +33,9 @@ from kingbus.statements.phrases import get_cached_search_phrase
 from kingbus.statements.statement import ALL_TABLES, DDL, DELETE, INSERT, UPDATE, Table
 
 _SEARCH_WORDS_MAX: Final = 3
-"""The most words of a phrase that are looked for. Each word takes a pass over the batch."""
+"""When a search looks for a phrase in SQL statements, at most this many of its words are used to
+preselect events, because each word costs one pass over the data.
+"""
 
 _BoolArray = npt.NDArray[np.bool_]
 
@@ -58,15 +60,16 @@ _KIND_BY_FIRST_WORD: Final = {
     _first_four_bytes("delete"): DELETE,
     **dict.fromkeys(map(_first_four_bytes, ("create", "drop", "alter", "truncate", "rename")), DDL),
 }
-"""The kind of a statement by its first four letters. Other words may start statements of any
-kind.
+"""Maps the first four letters of an SQL statement, packed into an integer, to its kind of change
+(insert, update, delete or DDL). A statement that begins otherwise may be of any kind.
 """
 
 
 class CandidateEventFinder:
-    """Finds the events that may match a search. Pass it the batches of one file in order.
+    """Quickly preselects the binlog events that may match a search.
 
-    The order matters because it remembers the table ids of the requested tables.
+    Pass the batches of events of one binlog file in order, because the finder remembers the
+    requested tables' ids from earlier TABLE_MAP events.
     """
 
     def __init__(self, criteria: SearchCriteria, *, crc_bytes: int) -> None:
@@ -95,8 +98,8 @@ class CandidateEventFinder:
         return np.unique(np.concatenate(parts))
 
     def find_candidate_statements(self, batch: ServedBatch, count: int) -> Int64Array:
-        """Return the packets with statements that may match, except inside compressed
-        transactions.
+        """Return the packet indexes of the query events that may match the search, among the first
+        `count` packets of the batch. Statements inside compressed transactions are not examined.
         """
         types = get_packet_event_types(batch, count)
         compressed = np.flatnonzero(types == EventType.QUERY_COMPRESSED)
@@ -105,8 +108,8 @@ class CandidateEventFinder:
     def may_have_enough_rows(
         self, batch: ServedBatch, starts: Int64Array, count: int
     ) -> _BoolArray:
-        """Return for each transaction whether it is large enough for `min_rows`, at a byte per
-        row.
+        """Return a flag for each transaction that says whether the transaction could have changed
+        at least `min_rows` rows, assuming that each row takes at least one byte of row events.
         """
         types = get_packet_event_types(batch, count)
         room = np.diff(batch.offsets[: count + 1]).astype(np.float64) * ROW_EVENT_MASK[types]
@@ -129,8 +132,8 @@ class CandidateEventFinder:
         return rows[np.isin(table_ids(batch, rows), list(self._ids))]
 
     def _find_statement_candidates(self, batch: ServedBatch, types: EventTypeArray) -> Int64Array:
-        """Return the statements that may be of the requested kind and name a requested table or
-        schema.
+        """Return the packet indexes of the query events whose SQL may be of the searched kind (such
+        as UPDATE) and may mention a searched table or schema.
         """
         queries, _, texts, ends = locate_batch_statements(batch, types, crc_bytes=self._crc_bytes)
         if not len(queries):
@@ -178,7 +181,9 @@ _NO_PACKETS: Final = np.zeros(0, dtype=np.int64)
 
 
 def _find_table_maps(table: Table, batch: ServedBatch, maps: Int64Array) -> Int64Array:
-    """Return those of the TABLE_MAP packets `maps` that describe the table."""
+    """Filter `maps`, the packet indexes of TABLE_MAP events, down to the events that describe
+    `table`.
+    """
     if str(table).isascii():
         data = np.frombuffer(batch.packets, np.uint8)
         return maps[
@@ -186,15 +191,16 @@ def _find_table_maps(table: Table, batch: ServedBatch, maps: Int64Array) -> Int6
                 data, batch.offsets[maps] + PACKET_EVENT_OFFSET + ROW_EVENT_BODY_OFFSET, table
             )
         ]
-    # Non-ASCII names cannot be case-folded byte by byte, so compare the folded names.
+    # A non-ASCII table name cannot be lower-cased byte by byte, so parse the names from the
+    # TABLE_MAP events and compare them case-folded.
     named = map_table_ids_to_names(batch, maps).items()
     own = [number for number, names in named if any(_is_same_table(table, *it) for it in names)]
     return maps[np.isin(table_ids(batch, maps), own)]
 
 
 def may_match(criteria: SearchCriteria, contents: BinlogContentSummary | None) -> bool:
-    """Return whether a part of the log may contain a match, judging only by the stored summary of
-    its `contents`.
+    """Return whether a section of the binlog may contain a match for the search, judging only by
+    `contents`, the stored summary of the section's tables and SQL words.
 
     The result is False only if `CandidateEventFinder.find_candidate_packets` would find nothing
     there.
@@ -220,8 +226,8 @@ def _may_have_rows(tables: tuple[Table, ...], kind: str, contents: BinlogContent
     ]
     if not tables:
         return bool(events)
-    # A row event without names belongs to a table whose TABLE_MAP was in the previous batch, so it
-    # may match.
+    # Treat a row event with an unknown table name as a possible match. Its TABLE_MAP event was in
+    # the previous batch of events.
     return any(
         _is_same_table(table, schema, name) or (kind and not name)
         for schema, name, _ in events
@@ -230,35 +236,40 @@ def _may_have_rows(tables: tuple[Table, ...], kind: str, contents: BinlogContent
 
 
 def _is_same_table(table: Table, schema: bytes, name: bytes) -> bool:
-    """Return whether this schema and name, both case-folded by `casefold_identifier`, belong to the
-    table.
+    """Return whether `schema` and `name` identify `table`, which may be a wildcard for all tables
+    of a schema. Both must already be case-folded by `casefold_identifier`.
     """
     is_named = table.name == ALL_TABLES or name == casefold_identifier(table.name.encode())
     return is_named and schema == casefold_identifier(table.schema.encode())
 
 
 def _statement_keywords(tables: tuple[Table, ...]) -> list[bytes]:
-    """Return keywords of which every statement about these tables contains at least one. The list
-    is empty if no such keywords are certain.
+    """Return words for preselecting SQL statements: every statement that affects one of `tables`
+    contains at least one of the words. An empty list means that preselection is impossible.
     """
     names = table_names_in_sql(tables)
-    # Servers log any call of a function that writes as a SELECT, even a call by DO or SET.
+    # Include `select`, because the binlog records a call of a stored function that changes data as
+    # a SELECT, even if the call was made by DO or SET.
     return [*names, b"database", b"schema", b"select"] if names else []
 
 
 def table_names_in_sql(tables: tuple[Table, ...]) -> list[bytes]:
-    """Return the tables' names as they appear in a lower-cased statement; none if uncertain."""
+    """Return the table names as lower-case bytes, for a substring search in SQL statements. Return
+    an empty list if such a search would be unreliable, as with wildcards or non-ASCII names.
+    """
     if not tables or any(table.name == ALL_TABLES for table in tables):
         return []
-    # Give up for non-ASCII letters and quotation marks, whose bytes in a statement depend on its
-    # character set and quoting.
+    # Return no names to search for if a table name has non-ASCII letters or quotation marks,
+    # because its bytes in an SQL statement then depend on character set and quoting.
     if not all(letter.isascii() and letter not in '`"]' for letter in "".join(map(str, tables))):
         return []
     return [table.name.lower().encode() for table in tables]
 
 
 def _longest_search_words(text: str) -> list[bytes]:
-    """Return the longest words that every statement with this phrase must contain."""
+    """Return the longest words of the search phrase `text`, as bytes. A statement that lacks any of
+    these words cannot contain the phrase.
+    """
     return [
         word.encode()
         for word in sorted(get_cached_search_phrase(text).words, key=len)[-_SEARCH_WORDS_MAX:]
@@ -266,8 +277,8 @@ def _longest_search_words(text: str) -> list[bytes]:
 
 
 def _match_table_names(data: npt.NDArray[np.uint8], places: Int64Array, table: Table) -> Int64Array:
-    """Return the indexes of the offsets at which the table's length-prefixed schema and name
-    stand.
+    """Return the indexes into `places` of the byte offsets at which `data` holds the schema and
+    name of `table`, length-prefixed as in a TABLE_MAP event.
     """
     found = _match_prefixed_text(data, places, table.schema)
     if table.name == ALL_TABLES:
@@ -277,7 +288,9 @@ def _match_table_names(data: npt.NDArray[np.uint8], places: Int64Array, table: T
 
 
 def _match_prefixed_text(data: npt.NDArray[np.uint8], places: Int64Array, text: str) -> Int64Array:
-    """Return the indexes of the offsets at which this length-prefixed text stands, in any case."""
+    """Return the indexes into `places` of the byte offsets at which `data` holds a length byte
+    followed by `text`, ignoring ASCII case.
+    """
     letters = _ASCII_LOWERCASE_TABLE[np.frombuffer(text.encode(), np.uint8)]
     found = np.flatnonzero(data[places] == len(letters))
     for number, letter in enumerate(letters.tolist(), start=1):

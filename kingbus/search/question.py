@@ -1,6 +1,7 @@
-"""Runs a search with the options of the API and the command line, and reports results as JSON.
+"""Parses the options of a binlog transaction search, runs the search, and reports the results as
+JSON.
 
-This module must not depend on how the request and the answer are transported.
+The admin API and the command line both use this module, so it must not depend on the transport.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -59,18 +60,20 @@ many.
 """
 PROGRESS_SECONDS: Final = 0.5
 RESULTS_PER_REPORT: Final = 200
-"""How many results are reported in one iteration of the event loop, which takes some
-milliseconds.
+"""How many search results are converted to JSON and reported at once. A larger number would block
+the event loop for more than a few milliseconds.
 """
 HELD_MAX: Final = 10_000
-"""The most results that are held back while they wait for the outcomes of XA transactions."""
+"""The maximum number of search results that are buffered before the binlog is scanned to learn
+whether their XA transactions were committed or rolled back.
+"""
 _WARNING_LIST_CHARS_MAX: Final = 500
 _IN_GAP_MESSAGE: Final = "is in an accepted gap, and was never received"
 
 SearchResultJson = Mapping[str, Any]
 ResultCallback = Callable[[Sequence[SearchResultJson]], Awaitable[None]]
-"""A callback that receives results as `{"found": …}`, several at once, and regular progress as
-`{"read": …, "size": …}`.
+"""A callback that receives the output of a binlog search as a list of JSON objects: `{"found": …}`
+for each transaction, and `{"read": …, "size": …}` for progress.
 """
 
 
@@ -81,16 +84,18 @@ class SearchOptionError(KingbusError):
 
 
 class SearchRequest:
-    """The parsed options of one search.
+    """The parsed options of one search for transactions in the binlog.
 
-    If `moment` is set, the search asks for the transactions next to that time, and has no other
-    conditions.
+    If `moment` is set, the search asks only for the last transaction before that time and the first
+    one after it.
     """
 
     def __init__(self, given: Mapping[str, str], *, limit: int, min_rows: int = 0) -> None:
-        """Parse the options in `given`, which maps names to texts. Times without a zone are in UTC.
+        """Parse the search options in `given`, such as `{"table": "shop.orders"}`. Times without a
+        zone are in UTC.
 
-        Raises SearchOptionError, and LogEndNotFoundError for a moment in the future.
+        Raises SearchOptionError for an invalid option, and LogEndNotFoundError if `time` or `from`
+        is in the future.
         """
         try:
             gtids = transactions(given["gtid"]) if given.get("gtid") else None
@@ -137,7 +142,9 @@ def transactions(text: str) -> GtidSet:
 
 
 def format_transaction_set(gtids: GtidSet) -> str:
-    """Format a set so that `transactions`, which reads `0-1-9` as one GTID, parses the same set."""
+    """Format a GTID set so that `transactions` parses the text back to the same set. That parser
+    reads MariaDB's `0-1-9` as one transaction, not as all transactions up to 9.
+    """
     ones = GtidSet()
     for uuid, tag, first, _ in gtids.runs():
         if first == 1 and is_mariadb_key(uuid):
@@ -146,8 +153,8 @@ def format_transaction_set(gtids: GtidSet) -> str:
 
 
 def _parse_table_criteria(text: str) -> SearchCriteria:
-    """Build the search criteria for the `table` option. The text is either a list as `--tables`
-    takes it, or one unquoted name with unusual characters.
+    """Build the search criteria from the `table` option: either a list of patterns such as
+    `shop.*,crm.users`, or one unquoted SCHEMA.TABLE name with unusual characters.
     """
     if not text:
         return SearchCriteria()
@@ -186,10 +193,10 @@ def _parse_time_option(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchSummary:
-    """The summary of a finished search.
+    """The summary of a finished binlog search.
 
-    `is_cut` says that there may be more results than the limit. `search_warnings` has the warnings
-    about what the search could not see.
+    `is_cut` says that the search stopped at the result limit, so there may be more matches.
+    `search_warnings` says why matches may have been missed.
     """
 
     is_cut: bool
@@ -200,10 +207,11 @@ class SearchSummary:
 async def run_search_request(
     log: ReadableBinlog, question: SearchRequest, report: ResultCallback
 ) -> SearchSummary:
-    """Run the search, and pass the results to `report`, oldest first.
+    """Search the binlog for the transactions that `question` describes, and pass them to `report`
+    as JSON, oldest first.
 
-    Raises LogEndNotFoundError for a moment before all transactions, and any error of reading the
-    log.
+    Raises LogEndNotFoundError if the requested time is before all transactions, and any error of
+    reading the binlog.
     """
     if question.moment is not None:
         before, after = await find_transactions_around(log, question.moment)
@@ -287,8 +295,8 @@ class _ResultReporter:
             await self._report([{"found": found_as_json(found)} for found in some])
 
     async def connection_reuse_warning(self) -> str:
-        """Return a warning if the results may come from several connections with one id, or else
-        "".
+        """Return a warning if the results of a search by connection id may come from different
+        connections that had the same id, as after a server restart. Otherwise return "".
         """
         files = await find_files_after_restart(self._log, self._first_file, self._last_file)
         if files:
@@ -323,9 +331,8 @@ class _ResultReporter:
 
 
 async def warn_outside_log(log: ReadableBinlog, question: SearchRequest) -> SearchWarnings:
-    """Return warnings about requested times or GTIDs that the log does not have.
-
-    Errors of reading the log are passed on.
+    """Return warnings if a search asks for times or GTIDs that the stored binlog does not cover,
+    because they were purged or never received. Errors of reading the binlog are passed on.
     """
     criteria, state = question.criteria, log.state
     older = purged_before_first_file(state)
@@ -361,10 +368,10 @@ async def warn_outside_log(log: ReadableBinlog, question: SearchRequest) -> Sear
 
 
 async def _log_start_time(log: ReadableBinlog) -> int:
-    """Return the time at which log and archive begin, in microseconds.
+    """Return the time at which the oldest stored binlog file begins, in microseconds.
 
-    A partly purged file still has the time of its purged beginning, so its first transaction is
-    read.
+    If the file's beginning was purged, the file's recorded start time is too early, so the time of
+    its first remaining transaction is read.
     """
     file = log.state.files[0]
     if not file.cut_position:
@@ -397,7 +404,9 @@ def _warn_gaps_in_time_range(state: ServedState, question: SearchRequest, older:
 
 
 def _format_gtids(gtids: GtidSet) -> str:
-    """Format a GTID set as users write it, where a MariaDB GTID means a single transaction."""
+    """Format a GTID set for a warning. A single transaction is written as a plain GTID, such as
+    MariaDB's `0-1-9`, and a long set is truncated.
+    """
     if gtids.count() == 1:
         uuid, tag, number, _ = next(iter(gtids.runs()))
         return format_gtid(uuid, tag, number)
@@ -405,7 +414,9 @@ def _format_gtids(gtids: GtidSet) -> str:
 
 
 def found_as_json(found: FoundTransaction) -> dict[str, Any]:
-    """Convert a found transaction for the API and `--json`. Unknown values become null."""
+    """Convert one result of a binlog search to the JSON object that the admin API and `--json`
+    output. Unknown values become null.
+    """
     return {
         "time": time_text(found.time),
         "gtid": found.gtid or None,
@@ -438,7 +449,7 @@ def time_text(microseconds: int) -> str | None:
 
 @lru_cache(maxsize=16)
 def _format_whole_second(seconds: int) -> str:
-    """Format a whole second. The cache helps because a job commits thousands of times per
-    second.
+    """Format Unix seconds as an ISO 8601 time in UTC, without a zone suffix. The result is cached,
+    because thousands of transactions may share one commit second.
     """
     return datetime.fromtimestamp(seconds, UTC).isoformat().removesuffix("+00:00")

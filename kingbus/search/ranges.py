@@ -1,4 +1,4 @@
-"""Reads the bytes of chosen transactions of one file, from log or archive."""
+"""Reads given byte ranges of one binlog file, from the node's local storage or from the archive."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -11,7 +11,9 @@ from kingbus.relay.walk import FileWalk
 
 
 class RangeNotStoredError(KingbusError):
-    """The requested part of a file is not stored in the log or the archive."""
+    """The requested byte range of a binlog file is neither in the node's local storage nor in the
+    archive.
+    """
 
 
 async def read_file_ranges(
@@ -20,10 +22,11 @@ async def read_file_ranges(
     ranges: Sequence[tuple[int, int]],
     take: Callable[[bytes], Awaitable[None]],
 ) -> None:
-    """Read the bytes of each (start, stop) range of a file, and pass them to `take`.
+    """Read each (start, stop) byte range of a binlog file, and pass the bytes to the callback
+    `take`.
 
-    The ranges must be in order, and each must start with an event. Ranges of one batch are passed
-    on together. Raises RangeNotStoredError, and any error of reading the log.
+    The ranges must be in ascending order, and each must start at an event boundary. Nearby ranges
+    may be joined in one call. Raises RangeNotStoredError, and any error of reading the binlog.
     """
     data, data_at = b"", 0
     parts: list[bytes] = []

@@ -1,8 +1,9 @@
-"""Finds the other names of the tables in a search, before the search itself reads the log.
+"""Finds the earlier and later names of renamed tables, so that a binlog search by table also finds
+changes made under those names.
 
-A first pass looks for a rename of the tables themselves, and usually finds none. If there is
-one, a second pass reads all renames to find their chains. A third reads the DDL of those names,
-from which `TableHistory` tells when each name meant one of the tables.
+A first pass over the binlog looks for a rename of the searched tables, and usually finds none.
+Otherwise a second pass reads all renames to follow their chains. A third pass reads the DDL for the
+names found, from which `TableHistory` tells when each name meant a searched table.
 """
 
 from bisect import bisect_left
@@ -36,7 +37,9 @@ scanned for a table's other names. Beyond that, the oldest statements are droppe
 
 RENAME_KEYWORDS: Final = (b"rename",)
 TABLE_NAMING_KEYWORDS: Final = (*RENAME_KEYWORDS, b"create", b"drop")
-"""Every statement that gives a table a name or takes a name away contains one of these words."""
+"""Every SQL statement that creates, renames or drops a table contains one of these words, so other
+statements need not be parsed.
+"""
 
 _LogPosition = tuple[int, int]
 """A place in the log: the ordinal number of a binlog file, and a position in that file."""
@@ -67,8 +70,8 @@ class RenameTracker:
         self._has_match = False
         self._files: set[int] = set()
         self.criteria = criteria
-        """The search's criteria. Once all renames have been followed, they include every name that
-        the requested tables have had.
+        """The criteria of the binlog search. Once the scan for RENAME TABLE statements has
+        finished, they include every name that the searched tables have had.
         """
         self.unread = ""
         """The error that stopped the scan for table renames before the end of the log, or "" if the
@@ -76,13 +79,16 @@ class RenameTracker:
         """
 
     def may_match(self, ordinal: int) -> bool:
-        """Return whether the search needs to read this binlog file. The answer is remembered from
-        the scan for renames, which saves reading the file's summary again.
+        """Return whether the binlog file with this ordinal number may contain a match for the
+        search. The answer was noted while the binlog was scanned for table renames, so nothing is
+        read again.
         """
         return ordinal in self._files or self.criteria != self._criteria or bool(self.unread)
 
     def criteria_at(self, ordinal: int, position: int) -> SearchCriteria:
-        """Return the criteria with the table names that applied at this file and position."""
+        """Return the search criteria with the names that the searched tables had at this binlog
+        file and position, taking RENAME TABLE into account.
+        """
         return self._by_point[bisect_left(self._places, (ordinal, position))]
 
     async def step(self) -> bool:
@@ -92,7 +98,8 @@ class RenameTracker:
         self._has_match = False
         try:
             step = await self._steps.next()
-        # Only record the error here. The search itself fails later if it needs this file.
+        # If a binlog file cannot be read while looking for table renames, only record the error.
+        # The main search fails later if it needs that file.
         except KingbusError as error:
             step, self.unread = None, str(error)
         if step is not None:
@@ -150,7 +157,9 @@ class RenameTracker:
                         yield place, replace(found, text=text)
 
     def _names_linked_by_renames(self) -> tuple[Table, ...]:
-        """Return all names that a chain of renames connects with the tables, at any time."""
+        """Return every table name that is linked to a searched table by one or more RENAME
+        statements. After `a` was renamed to `b` and `b` to `c`, a search for `a` gives all three.
+        """
         links: dict[Table, set[Table]] = defaultdict(set)
         for _, statement in self._read:
             for pair in statement.renames:

@@ -1,7 +1,8 @@
-"""Searches one file's batches for transactions, in order. Only computes, so it may run in a thread.
+"""Finds the transactions that match a search in one binlog file, one batch of events at a time. The
+code does no I/O, so it may run in a thread.
 
-Irrelevant events are skipped together. A transaction that continues in the next batch is kept until
-it ends or is known to match.
+Irrelevant events are skipped in bulk. A transaction that continues in the next batch is buffered
+until it ends or is known to match.
 """
 
 import time
@@ -41,15 +42,21 @@ not yet know whether the transaction matches. If the transaction matches only af
 of rows is reported as unknown.
 """
 TRANSACTIONS_PER_YIELD: Final = 32
-"""How many transactions are read before other threads may run: a few milliseconds of work."""
+"""The search thread releases the GIL after parsing this many transactions, which take a few
+milliseconds, so that the event loop can run.
+"""
 
 _PacketRange = tuple[ServedBatch, int, int]
-"""A range of packets: the batch, the first packet, and the packet after the last."""
+"""A slice of a batch of binlog packets, as (batch, index of the first packet, index after the last
+packet).
+"""
 
 
 @dataclass(slots=True, kw_only=True)
 class _OpenTransaction:
-    """A transaction that the scanner has begun to read, with the parts seen so far."""
+    """A transaction whose first binlog events a search has read, but whose last event the search
+    has not reached yet.
+    """
 
     gtid: str
     time: int
@@ -61,8 +68,8 @@ class _OpenTransaction:
 
 
 class FileScanner:
-    """Searches one binlog file for matching transactions. The cache `tables` is shared by all files
-    of a search.
+    """Searches one binlog file for transactions that match `criteria`. `tables` caches parsed
+    TABLE_MAP events, and is shared by all files of a search.
     """
 
     def __init__(
@@ -72,8 +79,8 @@ class FileScanner:
         tables: TableMapCache,
         criteria_at: Callable[[int, int], SearchCriteria] | None = None,
     ) -> None:
-        """Create a scanner. `criteria_at` returns narrower criteria for a file ordinal and
-        position.
+        """Create a scanner for one binlog file. `criteria_at(file_ordinal, position)` returns the
+        search criteria with the names that renamed tables had at that point of the binlog.
         """
         self._criteria_at = criteria_at or (lambda _ordinal, _position: criteria)
         self._file = file
@@ -84,8 +91,8 @@ class FileScanner:
         self._has_window = criteria.since is not None or criteria.until is not None
         self._open: _OpenTransaction | None = None
         self.is_past = False
-        """Whether the scan has passed the end of the requested time range, so that the rest of the
-        file can be skipped.
+        """Whether the search has passed the end of the requested time range, so that the rest of
+        this binlog file can be skipped.
         """
         self.unnamed = 0
         """The number of transactions that were left out of a search by connection id only because
@@ -95,8 +102,8 @@ class FileScanner:
     def scan_batch(
         self, row: IndexedBatchMetadata, batch: ServedBatch, limit: int
     ) -> list[FoundTransaction]:
-        """Scan the file's next batch, and return up to `limit` matching transactions that end in
-        it.
+        """Scan the next batch of events of the binlog file, and return up to `limit` transactions
+        that match the search and end in this batch.
         """
         count = row.batch_row.packets
         starts = batch.transaction_packets
@@ -132,7 +139,8 @@ class FileScanner:
             if len(found) >= limit:
                 return found
             if turn % TRANSACTIONS_PER_YIELD == 0:
-                # Release the interpreter lock, for which the event loop would otherwise wait 5 ms.
+                # Release the GIL from this search thread, because the event loop would otherwise
+                # wait up to 5 ms for it.
                 time.sleep(0)
             start = int(starts[number])
             begun = self._begin_transaction(batch, start, gtid, int(times[number]))
@@ -166,8 +174,8 @@ class FileScanner:
 
     @staticmethod
     def _last_transaction_continues(batch: ServedBatch, count: int) -> bool:
-        """Return whether the last transaction that starts in the batch continues in the next
-        one.
+        """Return whether the last transaction that starts in this batch of binlog events is
+        unfinished, and continues in the next batch.
         """
         meta = batch.batch_metadata
         return count == batch.count and meta.visible_transactions < len(batch.transaction_packets)
@@ -175,7 +183,9 @@ class FileScanner:
     def _match_position_time_gtid(
         self, batch: ServedBatch, starts: Int64Array, count: int
     ) -> npt.NDArray[np.bool_]:
-        """Return for each transaction whether it matches by position, time and GTID."""
+        """Return a flag for each transaction in the batch of binlog events that says whether the
+        transaction meets the search's conditions on binlog position, commit time and GTID.
+        """
         allowed = np.ones(len(starts), dtype=np.bool_)
         times = read_transaction_times(batch, count, file=self._file) if self._has_window else None
         if times is not None and self._criteria.until is not None:
@@ -210,7 +220,9 @@ class FileScanner:
     def _begin_transaction(
         self, batch: ServedBatch, start: int, gtid: str, committed: int
     ) -> _OpenTransaction:
-        """Start describing the transaction that begins with the packet `start`."""
+        """Create the object that collects the details of a possible search result, for the
+        transaction that begins at packet index `start`.
+        """
         position = batch.position_of(start)
         return _OpenTransaction(
             gtid=gtid,
@@ -246,7 +258,10 @@ class FileScanner:
     def _finish_transaction(
         self, begun: _OpenTransaction, batch: ServedBatch, stop: int
     ) -> Sequence[FoundTransaction]:
-        """Finish a transaction that ends before the packet `stop`, and return it if it matches."""
+        """Build the search result for a fully read transaction, which ends before packet index
+        `stop`. Return a tuple with that result, or an empty tuple if the transaction does not match
+        the search.
+        """
         description = begun.description
         if not (begun.has_candidate_events and description.matches):
             if begun.has_candidate_events and description.connection == CONNECTION_ID_NOT_LOGGED:
@@ -279,10 +294,11 @@ class FileScanner:
 def iter_event_data(
     batch: ServedBatch, first: int, stop: int, *, crc_bytes: int
 ) -> Iterator[tuple[bytes, bool, bool]]:
-    """Yield the data of packets `first` to `stop` - 1, each with two flags.
+    """Yield `(data, begins_event, is_whole_event)` for the binlog packets with indexes `first` to
+    `stop` - 1.
 
-    The flags say whether an event begins with the data, and whether the data is the whole event. A
-    whole event is yielded without its checksum.
+    A large event spans several packets. An event that fits in one packet is yielded without its
+    checksum.
     """
     offsets = batch.offsets[first : stop + 1].tolist()
     for number, begins in enumerate(batch.begins_event[first:stop].tolist()):
@@ -292,7 +308,9 @@ def iter_event_data(
 
 
 def _format_gtids_at(batch: ServedBatch, numbers: Sequence[int]) -> Iterator[str]:
-    """Yield the GTIDs of the batch's transactions with these rising indexes; "" if anonymous."""
+    """Yield the GTID, as text, of each transaction whose index in the batch of binlog events is in
+    the sorted list `numbers`. Yield "" for a transaction without a GTID.
+    """
     at = before = 0
     for run in batch.batch_metadata.gtid_runs:
         first, end = run.first - before, before + run.last - run.first + 1

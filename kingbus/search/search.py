@@ -1,7 +1,7 @@
-"""Searches log and archive for transactions, from the oldest on.
+"""Searches the local and archived binlog files for transactions, oldest first.
 
-Files and rows are passed over if their GTIDs, times or notes show that nothing matches. The others
-are read, and searched in threads, about a megabyte at a time.
+Files and batches of events are skipped if their indexed GTIDs, times or content summaries rule out
+a match. The rest is read and searched in threads, about a megabyte at a time.
 """
 
 from collections.abc import Sequence
@@ -29,8 +29,8 @@ from kingbus.statements.statement import ALL_TABLES
 
 
 class TransactionSearch:
-    """One search for transactions, up to where the log ended when the search began. It finds at
-    most `limit` transactions.
+    """One search of the binlog for at most `limit` transactions that match `criteria`. Transactions
+    that arrive after the search began are not searched.
     """
 
     def __init__(
@@ -62,11 +62,14 @@ class TransactionSearch:
 
     @property
     def rename_scan_error(self) -> str:
-        """Why renames could not be followed to the end of the log; "" if they were."""
+        """The error that interrupted the scan of the binlog for renames of the searched tables, or
+        "" if there was no error.
+        """
         return self._renames.unread if self._renames else ""
 
     async def step(self) -> Sequence[FoundTransaction] | None:
-        """Search the next part of the log, and return its results; None at the end or at the limit.
+        """Search the next part of the binlog, and return the matching transactions. Return None
+        once the whole binlog is searched or the result limit is reached.
 
         Raises PurgedWhileReadingError and SnapshotInstallingError.
         """
@@ -98,8 +101,8 @@ class TransactionSearch:
         return FilteredWalk(self._log, files, self._needs_log_part, end=self._end, first=first)
 
     async def _choose_files(self) -> tuple[Sequence[FileRow], int]:
-        """Return the binlog files that the requested GTIDs and times allow, and the index of the
-        Raft log entry at which to begin.
+        """Return the binlog files that may contain the searched GTIDs and time range, and the Raft
+        log index at which to start reading the first of these files.
         """
         moments, criteria = CommitTimeSearch(self._log), self._criteria
         files, first = moments.files, 0
@@ -119,16 +122,16 @@ class TransactionSearch:
         return [*files[:-1], *map(copy_protobuf_message, files[-1:])], first
 
     async def _files_with_gtids(self, files: Sequence[FileRow], gtids: GtidSet) -> list[FileRow]:
-        """Return the files that have transactions of this set, found by bisection.
+        """Return the binlog files that contain at least one of `gtids`.
 
-        Executed sets only grow from file to file, so all files between two equal sets are skipped
-        at once.
+        The search bisects on each file's Previous-GTIDs set: these sets only grow, so all files
+        between two sets with equally many of `gtids` can be skipped.
         """
         state = self._log.state
         counts = {len(files): gtids.intersect(state.executed).count()}
 
         async def had(number: int) -> int:
-            """Return how many of the wanted GTIDs were executed when a file began."""
+            """Return how many of the searched GTIDs precede the binlog file with index `number`."""
             if number not in counts:
                 # Let other tasks run, because decoding one GTID set can take ten milliseconds.
                 await trio.lowlevel.checkpoint()
@@ -184,10 +187,11 @@ def _scan_batches(
 async def find_transactions_around(
     log: ReadableBinlog, moment: int
 ) -> tuple[FoundTransaction | None, FoundTransaction | None]:
-    """Find the last transaction committed up to a moment, and the first one after it.
+    """Find the last transaction committed up to the Unix time `moment` (microseconds), and the
+    first transaction after that time.
 
-    The moment is in microseconds. Raises LogEndNotFoundError if nothing was committed by then, and
-    also PurgedWhileReadingError and SnapshotInstallingError.
+    Raises LogEndNotFoundError if nothing was committed by then, and also PurgedWhileReadingError
+    and SnapshotInstallingError.
     """
     before: FoundTransaction | None = None
     after: FoundTransaction | None = None

@@ -1,8 +1,9 @@
-"""Reads log or archive from a position on, and keeps the transactions that may change some tables.
+"""Reads the binlog from a given position, and keeps only the transactions that may change given
+tables.
 
-No transaction that changes the tables is missed. Compressed transactions, and those that span
-batches, are kept without being examined. So are all transactions with a statement, which may reach
-any table through a view, a trigger or a function.
+No such transaction is missed. Compressed transactions, and transactions that span several batches
+of events, are kept without being examined. So is every transaction logged as an SQL statement,
+which may change any table through a view, a trigger or a function.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -24,7 +25,9 @@ from kingbus.statements.statement import Table
 
 
 class BinlogChunk(NamedTuple):
-    """Bytes of one file, which may end within an event."""
+    """A run of raw event bytes from one binlog file, with the progress of the scan. The bytes may
+    end in the middle of an event.
+    """
 
     data: bytes
     has_checksums: bool
@@ -38,9 +41,10 @@ async def read_table_transactions(
     tables: Sequence[Table],
     take: Callable[[BinlogChunk], Awaitable[None]],
 ) -> None:
-    """Pass the transactions that may change `tables` to `take`, from `position` to the log's end.
+    """Read the binlog from `position` in the file `first` to the end, and pass the events of all
+    transactions that may change `tables` to the callback `take`.
 
-    Without `tables`, all transactions are passed. Errors of reading the log are passed on.
+    If `tables` is empty, all transactions are passed. Errors of reading the binlog are passed on.
     """
     wanted = [SearchCriteria(tables=(each,)) for each in tables]
 
@@ -66,7 +70,9 @@ async def read_table_transactions(
 
 
 class _TransactionPicker:
-    """Selects the wanted transactions from one file's batches, in order. It may run in a thread."""
+    """Extracts from one binlog file the raw events of the transactions that may change given
+    tables. Pass the file's batches of events in order. The code may run in a thread.
+    """
 
     def __init__(self, wanted: Sequence[SearchCriteria], position: int, *, crc_bytes: int) -> None:
         self._filters = [CandidateEventFinder(each, crc_bytes=crc_bytes) for each in wanted]
@@ -81,8 +87,8 @@ class _TransactionPicker:
 
     def _select_from_batch(self, batch: ServedBatch, count: int) -> bytes:
         starts = batch.transaction_packets[batch.transaction_packets < count]
-        # Number each packet by its transaction, counting from 1. The number 0 stands for a
-        # transaction that began in an earlier batch.
+        # Compute for each packet which transaction it belongs to, counting from 1. The number 0
+        # stands for a transaction that began in an earlier batch of events.
         owners = np.searchsorted(starts, np.arange(count), side="right")
         keeps = np.full(len(starts) + 1, not self._filters)
         for each in self._filters:

@@ -1,7 +1,7 @@
-"""Times as people write and copy them, for choosing a moment of the log.
+"""Parses the times that users give to binlog searches and point-in-time recoveries.
 
-Accepts ISO 8601, what `date`, `mysqlbinlog`, syslog and mail headers print, Unix times, and times
-relative to now. Refuses ambiguous times.
+Accepts ISO 8601, the formats of `date`, `mysqlbinlog`, syslog and mail headers, Unix times, and
+relative times such as `5 minutes ago`. Refuses ambiguous times.
 """
 
 import re
@@ -43,7 +43,7 @@ _TIME_TEXT_CHARS_MAX: Final = 100
 
 
 class TimeError(KingbusError):
-    """A text that is not a time, or is ambiguous."""
+    """A time that the user typed cannot be parsed, or is ambiguous."""
 
     hint = "Write it like 2026-12-23 14:29:59+01:00."
 
@@ -61,7 +61,9 @@ def parse_time(text: str, *, zone: tzinfo, now: datetime | None = None) -> datet
 
 
 class _TimeParser:
-    """The parser for one text that names a time. `now` is in `zone`."""
+    """Parses one user-supplied date and time. `zone` applies if the text names no time zone, and
+    `now` must already be converted to `zone`.
+    """
 
     def __init__(self, text: str, zone: tzinfo, now: datetime) -> None:
         self._text = text
@@ -99,7 +101,8 @@ class _TimeParser:
                 self._build_date(has_clock=clock is not None), _parse_time_of_day(clock)
             )
             found.astimezone(UTC)
-        # The conversion fails if the time would lie in the year 0 or 10000 in another time zone.
+        # Refuse an impossible date, and a time whose conversion to UTC would fall outside the years
+        # 1 to 9999.
         except (ValueError, OverflowError):
             raise self._build_time_error(
                 "has a date that does not exist or is outside the supported years"
@@ -113,7 +116,9 @@ class _TimeParser:
             raise self._build_time_error("is too long ago to be represented as a date") from None
 
     def _parse_date_or_zone_word(self, word: str) -> None:
-        """Interpret one word outside the time of day as a part of the date or as a time zone."""
+        """Parse one word of a user-supplied time, such as `Dec`, `2026-12-23` or `UTC`, and store
+        it as a part of the date or as the time zone. Weekday names are ignored.
+        """
         lower = word.lower().removesuffix(".")
         if len(lower) >= 3 and any(name.startswith(lower) for name in _WEEKDAY_NAMES):
             return
@@ -147,9 +152,11 @@ class _TimeParser:
         )  # fmt: skip
 
     def _order_day_and_month(self, one: int, two: int, *, dots: bool) -> tuple[int, int]:
-        """Return two numbers as (day, month), or refuse them if the order is ambiguous.
+        """Decide which of the first two numbers in a date such as `23/12/2026` is the day, and
+        return (day, month).
 
-        With dots the day is first; otherwise the order depends on the country.
+        In a date written with dots, the day comes first. Raises TimeError for an ambiguous date
+        such as `03/04/2026`.
         """
         if dots or one == two or one > 12:
             return one, two
@@ -172,7 +179,8 @@ class _TimeParser:
         try:
             if self._year:
                 return date(self._year, self._month, self._day)
-            # Without a year, take the latest such day that is not in the future, as syslog needs.
+            # If the date has no year, as in a syslog timestamp, use the current year, or the
+            # previous year if the date would be in the future.
             day = date(self._now.year, self._month, self._day)
             return day if day <= self._now.date() else day.replace(year=day.year - 1)
         except ValueError:
@@ -229,7 +237,9 @@ def _fraction_to_microseconds(part: str | None) -> int:
 
 
 def _parse_time_of_day(clock: re.Match[str] | None) -> tuple[int, int, int, int] | None:
-    """Return hour, minute, second and microsecond of a match, or None if they are out of range."""
+    """Convert a regex match of a time such as `2:30:15 pm` to (hour, minute, second, microsecond).
+    Return midnight if `clock` is None, and None if a value is out of range.
+    """
     if clock is None:
         return 0, 0, 0, 0
     hour, minute, second = int(clock[1]), int(clock[2]), int(clock[3] or 0)

@@ -27,7 +27,9 @@ A timeout is needed because a network mount can hang for ever. It is long becaus
 of a large archive takes minutes.
 """
 ARCHIVE_READER_THREADS: Final = 2
-"""The most threads that read the archive at once. Decompressing a chunk keeps a processor busy."""
+"""The maximum number of threads that read archived binlog files at once. The limit is low because
+decompression occupies a CPU core.
+"""
 
 _archive_thread_limiter = trio.lowlevel.RunVar[trio.CapacityLimiter]("archive readers")
 _T = TypeVar("_T")
@@ -40,10 +42,11 @@ async def open_log_with_archive(
     retry_for_seconds: float = STORE_RETRY_TOTAL_SECONDS,
     answer_seconds: float = STORE_TIMEOUT_SECONDS,
 ) -> ReadableBinlog:
-    """Return a view of archive and log as one log, for one reader that only moves forward.
+    """Return a reader that presents the archived binlog files and the local binlog `live` as one
+    log, for one caller that only reads forwards.
 
-    Raises StoreError if the archive's content is unknown and cannot be queried. A request to the
-    store counts as failed after `answer_seconds`.
+    Raises StoreError if the archive's files are unknown and cannot be listed. A request to the
+    archive's storage fails after `answer_seconds`.
     """
     if archive is None:
         return live
@@ -73,16 +76,18 @@ async def open_log_with_archive(
 
     held = live.state.files
     if held and catalogue.file(held[0].ordinal - 1) is None:
-        # Reload the archive's catalogue, because another node may have archived and purged the
-        # previous file a moment ago.
+        # The binlog file before the oldest local file is not in the cached list of archived files.
+        # Reload the list, because another node may have just archived that file.
         await refresh()
     return LogWithArchive(live, catalogue, refresh=refresh, fetch=fetch)
 
 
 def _get_thread_limiter() -> trio.CapacityLimiter:
-    """Return this event loop's limiter for threads that read the archive.
+    """Return the limiter for threads that read archived binlog files, creating one for each Trio
+    event loop.
 
-    Each loop has its own, because a thread that outlives its loop never returns its token.
+    The limiter is not global, because a thread that outlives its event loop never releases its
+    slot.
     """
     try:
         return _archive_thread_limiter.get()
@@ -92,8 +97,8 @@ def _get_thread_limiter() -> trio.CapacityLimiter:
 
 
 async def _retry_store_call(call: Callable[[], Awaitable[_T]], seconds_max: float) -> _T:
-    """Call the archive's store, and retry for up to `seconds_max` while the call fails. Raises the
-    last StoreError.
+    """Run `call`, a request to the binlog archive's storage (S3 or a directory), and retry on
+    StoreError for up to `seconds_max`. Then raise the last StoreError.
     """
     give_up_at = trio.current_time() + seconds_max
     while True:

@@ -1,7 +1,8 @@
-"""Finds out what became of prepared XA transactions.
+"""Finds out whether the prepared XA transactions in a search result were later committed or rolled
+back.
 
-The changes are logged at XA PREPARE. XA COMMIT or XA ROLLBACK is a transaction of its own, any time
-later, and has only the id in common with them. After that the id may be used again.
+The binlog records the changes at XA PREPARE. XA COMMIT or XA ROLLBACK is a separate, later
+transaction that shares only the XID, and afterwards the XID may be reused.
 """
 
 from collections import deque
@@ -42,11 +43,11 @@ _XaEnd = tuple[int, str, str]
 async def resolve_xa_outcomes(
     log: ReadableBinlog, every: Sequence[FoundTransaction]
 ) -> list[FoundTransaction]:
-    """Return the transactions, which must be in log order, with `xa` set for those that have an
-    XID.
+    """Return the search results `every`, with `xa_outcome` set to committed, rolled back or
+    prepared for each XA transaction. The results must be in binlog order.
 
-    The log is read from the first XA transaction on until all of them have ended. Errors of reading
-    the log are passed on.
+    The binlog is read from the first XA transaction until every XA COMMIT or XA ROLLBACK is found.
+    Errors of reading the binlog are passed on.
     """
     result = [
         replace(found, xa_outcome=XA_PREPARED_OUTCOME) if found.xid else found for found in every
@@ -79,8 +80,8 @@ async def resolve_xa_outcomes(
 
 
 def _may_contain_xa_end(_gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
-    # Ignore the statement texts that annotate row events, because XA COMMIT and XA ROLLBACK change
-    # no rows.
+    # When looking for XA COMMIT and XA ROLLBACK, ignore ROWS_QUERY and ANNOTATE_ROWS events,
+    # because these statements change no rows and never appear there.
     return may_match(_XA_SEARCH_CRITERIA, contents and replace(contents, has_annotations=False))
 
 

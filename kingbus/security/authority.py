@@ -1,14 +1,15 @@
-"""The cluster's certificate authority, and the certificates by which members know each other.
+"""The cluster's built-in certificate authority (CA), and the TLS certificates with which cluster
+members authenticate each other.
 
-The authority's key is derived from the cluster key, so every member has it, and nobody else:
-nothing has to be stored, sent or configured. A member issues its own certificate. Its subject says
-who it is: CN the member's id, O the cluster's id, OU the role. Host names are not checked, because
-members move.
+The CA's private key is derived from the shared cluster key with HKDF (RFC 5869), so every member
+has the key and nothing needs to be stored or sent. Derived keys reveal nothing about each other or
+about the cluster key.
 
-Each generation of the authority has another key. A member trusts its present generation and the
-next ones, so that members may change to the next at different times.
+Each member issues its own certificate, with the member id as CN, the cluster id as O, and the role
+as OU. Host names are not checked, because members move.
 
-HKDF as in RFC 5869, which gives keys that say nothing about each other or about the cluster key.
+Each rotation of the CA starts a new generation with another key. A member trusts the current
+generation and the next few, so that members can switch at different times.
 """
 
 import hashlib
@@ -31,15 +32,23 @@ from kingbus.security.certificate_files import X509_PARSE_ERRORS
 from kingbus.security.secrets import ClusterSecret, Secret
 
 MEMBER_ROLE: Final = "member"
-"""The role in a member's certificate."""
+"""The organizational unit (OU) in the TLS certificate with which a cluster member authenticates to
+other members.
+"""
 ADMIN_API_ROLE: Final = "api"
-"""The role in the certificate of a member's admin API, which gives no access anywhere."""
+"""The organizational unit (OU) in the TLS server certificate of a node's admin API. A certificate
+with this OU grants no access to any node.
+"""
 AUTHORITY_NAME: Final = "kingbus cluster CA"
-"""The prefix of the common name of every generation of the certificate authority."""
+"""The prefix of the common name (CN) in the certificates of the cluster's built-in CA. The CA key's
+fingerprint follows the prefix.
+"""
 CERTIFICATE_LIFETIME: Final = timedelta(days=90)
 RENEWAL_LEAD_TIME: Final = timedelta(days=30)
 CLOCK_SKEW_MAX: Final = timedelta(days=1)
-"""New certificates are valid from this much earlier, for members with slow clocks."""
+"""The start of a new certificate's validity is backdated by this much, so that cluster members with
+slow clocks accept the certificate.
+"""
 TRUSTED_FUTURE_GENERATIONS: Final = 4
 """How many future generations of the cluster's certificate authority a node already trusts. This
 lets a node rejoin if the authority was rotated while the node was down.
@@ -59,7 +68,8 @@ _SERVER_AND_CLIENT_USAGES: Final = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyU
 _ELLIPTIC_CURVE: Final = ec.SECP256R1()
 _SIGNATURE_ALGORITHM: Final = ec.ECDSA(hashes.SHA256())
 _CURVE_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
-# A CA key is derived from 128 more bits than the curve's order has, to avoid modulo bias.
+# The number of random bytes from which a CA private key is derived. This is 128 bits more than the
+# elliptic curve's order has, to avoid modulo bias.
 _DERIVED_KEY_BYTES: Final = 48
 _CA_VALID_FROM: Final = datetime(2024, 1, 1, tzinfo=UTC)
 _CA_VALID_UNTIL: Final = datetime(2124, 1, 1, tzinfo=UTC)
@@ -67,7 +77,9 @@ _CA_VALID_UNTIL: Final = datetime(2124, 1, 1, tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberCertificateIdentity:
-    """The member that a certificate names."""
+    """The cluster id, member id and role that are stored in the subject (O, CN and OU) of a cluster
+    member's TLS certificate.
+    """
 
     cluster_id: int
     member_id: int
@@ -75,8 +87,8 @@ class MemberCertificateIdentity:
 
     @classmethod
     def from_certificate(cls, certificate: bytes) -> Self | None:
-        """Read the member's identity from a verified certificate (DER), or None if it names
-        none.
+        """Read the cluster id, member id and role from the subject of a verified DER certificate.
+        Return None if the subject does not identify a cluster member.
         """
         shown = parse_certificate(certificate)
         if shown is None:
@@ -97,7 +109,9 @@ class MemberCertificateIdentity:
             return None
 
     def name(self) -> x509.Name:
-        """Return the X.509 subject of a certificate for this identity."""
+        """Build the X.509 subject for a cluster member's certificate: the cluster id as O, the role
+        as OU, and the member id as CN.
+        """
         return x509.Name(
             [
                 x509.NameAttribute(NameOID.ORGANIZATION_NAME, f"{self.cluster_id:x}"),
@@ -109,17 +123,19 @@ class MemberCertificateIdentity:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IssuedCertificate:
-    """A certificate and its key, both PEM."""
+    """A TLS certificate that the cluster's CA has issued, with its private key (both PEM) and the
+    time at which to renew it.
+    """
 
     certificate: str
     key: Secret = field(repr=False)
     renewal_due_at: datetime
 
     def is_due_for_renewal(self, now: datetime) -> bool:
-        """Return whether it is time to renew the certificate.
+        """Return whether this TLS certificate should be renewed at time `now`.
 
-        That is also the case if the clock was ahead when the certificate was issued, because other
-        members would refuse it for a long time.
+        Renewal is also due if the certificate was issued while the clock was ahead, because other
+        nodes would reject it as not yet valid.
         """
         issued_at = self.renewal_due_at - CERTIFICATE_LIFETIME + RENEWAL_LEAD_TIME
         return not issued_at - CLOCK_SKEW_MAX <= now < self.renewal_due_at
@@ -127,9 +143,10 @@ class IssuedCertificate:
 
 @dataclass(frozen=True, kw_only=True)
 class ClusterCertificateAuthority:
-    """One generation of the cluster's certificate authority.
+    """The cluster's built-in certificate authority with one signing key. `generation` increases
+    each time that key is rotated.
 
-    Its derived values are cached, because every connection needs them.
+    The fingerprint, subject and certificate are cached, because every TLS connection needs them.
     """
 
     generation: int
@@ -139,16 +156,22 @@ class ClusterCertificateAuthority:
     def derive_from_cluster_key(
         secret: ClusterSecret, generation: int = 1
     ) -> "ClusterCertificateAuthority":
-        """Derive the certificate authority of the given generation from a cluster key."""
+        """Derive the CA's signing key from the shared cluster key `secret`, and return the CA.
+        `generation` starts at 1 and increases with each CA rotation.
+        """
         return _cached_authority(secret.key, generation)
 
     @cached_property
     def fingerprint(self) -> str:
-        """SHA-256 of the public key, in hexadecimal. The certificate itself differs by member."""
+        """The SHA-256 of the CA's public key, in hexadecimal. The key is hashed instead of the CA
+        certificate, because each member signs its own copy of that certificate.
+        """
         return public_key_fingerprint(self.key.public_key())
 
     def certificate(self) -> str:
-        """Return the authority's own certificate (PEM), which verifies members' certificates."""
+        """Return the CA's self-signed certificate (PEM), against which the certificates of cluster
+        members are verified.
+        """
         return self._self_signed_certificate.public_bytes(serialization.Encoding.PEM).decode()
 
     @cached_property
@@ -156,7 +179,10 @@ class ClusterCertificateAuthority:
         return _sign_ca_certificate(self, by=self)
 
     def with_successor(self, successor: "ClusterCertificateAuthority") -> "FormerAuthority":
-        """Cross-sign `successor`, and return the record that is kept of this replaced authority."""
+        """When this CA is replaced by `successor`, sign the successor's certificate with this CA's
+        key. Return both certificates, so that clients that trust only this CA can verify the new
+        one.
+        """
         der = serialization.Encoding.DER
         return FormerAuthority(
             certificate=self._self_signed_certificate.public_bytes(der),
@@ -170,7 +196,9 @@ class ClusterCertificateAuthority:
         *,
         hosts: Sequence[x509.GeneralName] = (),
     ) -> IssuedCertificate:
-        """Issue a certificate with a new key, valid for both the client and the server side."""
+        """Generate a key pair, and issue a certificate for the cluster member `identity` that is
+        valid for both TLS client and TLS server authentication.
+        """
         key = ec.generate_private_key(_ELLIPTIC_CURVE)
         builder = self._new_certificate_builder(
             identity.name(), key.public_key(), now=now, until=now + CERTIFICATE_LIFETIME
@@ -195,9 +223,11 @@ class ClusterCertificateAuthority:
     def issue_client(
         self, name: str, key: ClientKey, *, now: datetime, until: datetime, serial_prefix: int = 0
     ) -> str:
-        """Issue a certificate (PEM) for a client's key, which is not valid for a member or server.
+        """Issue a TLS client certificate (PEM) with the common name `name` for the public key
+        `key`. The certificate cannot be used by a cluster member or a server.
 
-        `serial_prefix` is the prefix of serial numbers that the name's latest revocation has set.
+        If earlier certificates for `name` were revoked, pass the `serial_prefix` that the
+        revocation chose: only serial numbers with that prefix are accepted.
         """
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         builder = self._new_certificate_builder(
@@ -231,7 +261,9 @@ class ClusterCertificateAuthority:
         )
 
     def has_issued(self, shown: x509.Certificate) -> bool:
-        """Return whether this generation of the authority issued the certificate."""
+        """Return whether the certificate `shown` names this CA as its issuer and has a valid
+        signature from this CA's key.
+        """
         if shown.issuer != self.name:
             return False
         try:
@@ -243,19 +275,19 @@ class ClusterCertificateAuthority:
     def sign_certificate_ownership(
         self, member: MemberCertificateIdentity, fingerprint: bytes
     ) -> bytes:
-        """Sign a statement that the operator-provided certificate with this fingerprint belongs to
-        `member`.
+        """Sign, with the cluster CA's key, a statement that the operator-provided TLS certificate
+        with this fingerprint belongs to the cluster member `member`.
 
-        Such a certificate names only a host, so peers need the statement to know which member
-        answers.
+        Such a certificate names only a host, so other nodes need the signature to know which member
+        they are connected to.
         """
         return self.key.sign(_statement_to_sign(member, fingerprint), _SIGNATURE_ALGORITHM)
 
     def verifies_ownership_proof(
         self, member: MemberCertificateIdentity, fingerprint: bytes, signature: bytes
     ) -> bool:
-        """Return whether this authority made `signature`, which states that the certificate with
-        this fingerprint belongs to `member`.
+        """Return whether `signature` is this CA's valid confirmation that the TLS certificate with
+        this fingerprint belongs to the cluster member `member`.
         """
         try:
             self.key.public_key().verify(
@@ -267,16 +299,19 @@ class ClusterCertificateAuthority:
 
     @cached_property
     def name(self) -> x509.Name:
-        """The authority certificate's subject."""
-        # The name contains the key's fingerprint, so a chain is never tried with another
-        # generation's key.
+        """The X.509 subject of the CA's own certificate, which is also the issuer of every
+        certificate that this CA signs.
+        """
+        # Put the key's fingerprint in the CA's name, so that after a CA rotation OpenSSL never
+        # tries to verify a certificate with the wrong CA key.
         return x509.Name(
             [x509.NameAttribute(NameOID.COMMON_NAME, _ca_common_name(self.fingerprint))]
         )
 
 
 def _statement_to_sign(member: MemberCertificateIdentity, fingerprint: bytes) -> bytes:
-    # No certificate begins with this text, so the signature cannot be misused to forge one.
+    # Begin the signed data with a text with which no X.509 certificate begins, so that the CA's
+    # signature cannot be misused to forge a certificate.
     named = f"kingbus {member.role} {member.cluster_id:x} {member.member_id:x} "
     return named.encode() + fingerprint
 
@@ -327,7 +362,10 @@ def _ca_common_name(fingerprint: str) -> str:
 def _find_issuer_generation(
     shown: x509.Certificate, key: bytes, first: int, ahead: int
 ) -> int | None:
-    """Return the CA generation that a certificate names as its issuer, or None if none matches."""
+    """Return which generation (rotation number) of the cluster's CA the certificate names as its
+    issuer, trying `first` to `first + ahead`. Return None if none matches. The signature is not
+    checked.
+    """
     names = shown.issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
     name = str(names[0].value) if names else ""
     if not name.startswith(_ca_common_name("")):
@@ -338,9 +376,10 @@ def _find_issuer_generation(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrustedAuthorities:
-    """The authorities that a member accepts: the present generation and later ones.
+    """The certificate authorities that a cluster member trusts: the CA derived from the cluster key
+    `secret` at rotation number `generation`, and the next few rotations.
 
-    `next_secret` is the cluster key to which the members are changing.
+    While the cluster key is being replaced, `next_secret` is the new key, whose CA is trusted too.
     """
 
     secret: ClusterSecret
@@ -370,41 +409,49 @@ class TrustedAuthorities:
 
     @property
     def authority(self) -> ClusterCertificateAuthority:
-        """The authority that issues this member's certificate."""
+        """The cluster's current certificate authority, which issues this node's own TLS
+        certificate.
+        """
         return ClusterCertificateAuthority.derive_from_cluster_key(self.secret, self.generation)
 
     def accepted_authorities_pem(self) -> str:
-        """Return the certificates (PEM) of all accepted authorities."""
+        """Return the concatenated PEM certificates of all CAs that this node trusts: the cluster's
+        current CA, its next few rotations, and the CAs of the next cluster key, if any.
+        """
         coming = (
             trusted_authorities_pem(self.next_secret, 1) if self.next_secret is not None else ""
         )
         return trusted_authorities_pem(self.secret, self.generation) + coming
 
     def updated_from_certificate(self, certificate: bytes) -> "TrustedAuthorities":
-        """Return the trusted authorities, updated for a certificate (DER) that another member has
-        presented.
+        """Return the set of CAs to trust after another cluster member has presented `certificate`
+        (DER).
 
-        If a later generation of the cluster's CA issued the certificate, the cluster changed to
-        that generation while this member was away, and no longer accepts earlier generations.
+        If a newer rotation of the cluster's CA issued the certificate, the CA was rotated while
+        this node was away, so trust moves to that rotation. Otherwise return `self`.
         """
         return self._find_issuing_trust(certificate, CA_GENERATIONS_MAX) or self
 
     def is_older_than(self, other: "TrustedAuthorities") -> bool:
-        """Return whether `other` trusts a newer generation of the cluster's CA, or the CA of the
-        next cluster key.
+        """Return whether `other` is based on a later rotation of the cluster's certificate
+        authority than `self`, or on the cluster key that is replacing the current key.
         """
         if other.secret == self.secret:
             return other.generation > self.generation
         return other.secret == self.next_secret
 
     def has_issued(self, certificate: bytes) -> bool:
-        """Return whether an accepted authority issued the certificate (DER)."""
+        """Return whether the certificate (DER) was signed by one of the cluster CAs that this node
+        trusts.
+        """
         return self._find_issuing_trust(certificate, TRUSTED_FUTURE_GENERATIONS) is not None
 
     def verifies_ownership_proof(
         self, member: MemberCertificateIdentity, fingerprint: bytes, signature: bytes
     ) -> bool:
-        """Return whether an accepted authority signed that a certificate is this member's."""
+        """Return whether `signature` is a trusted cluster CA's confirmation that the
+        operator-provided TLS certificate with this fingerprint belongs to `member`.
+        """
         accepted = [*_accepted_generations(self.secret, self.generation)]
         if self.next_secret is not None:
             accepted += _accepted_generations(self.next_secret, 1)
@@ -436,33 +483,39 @@ class TrustedAuthorities:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FormerAuthority:
-    """A former authority's certificate, and the certificate that it signed for its successor
-    (DER).
+    """The certificate of a cluster CA that has been replaced, and the certificate that this old CA
+    signed for the new CA (both DER). With these, clients that trust the old CA can verify the new
+    one.
     """
 
     certificate: bytes
     successor_certificate: bytes
     refuses_client_certificates: bool = False
-    """Whether this authority's client certificates are refused, even if it is the latest former
-    CA.
+    """Whether client certificates issued by this replaced CA are refused at once. Otherwise they
+    are accepted until the CA is replaced again.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuthorityLineage:
-    """The current certificate authority, and `former` ones that clients may trust, latest first."""
+    """The cluster's current certificate authority (`trust`), and the replaced CAs that clients may
+    still trust (`former`, newest first).
+    """
 
     trust: TrustedAuthorities
     former: tuple[FormerAuthority, ...] = ()
 
     def chain(self) -> str:
-        """Return the certificate chain (PEM) that links the current CA to each former CA."""
+        """Return the cross-signed CA certificates (PEM) with which a client that trusts only a
+        replaced cluster CA can verify certificates from the current CA.
+        """
         return "".join(ssl.DER_cert_to_PEM_cert(each.successor_certificate) for each in self.former)
 
     def client_authorities_pem(self) -> str:
-        """Return the authorities (PEM) whose client certificates are accepted.
+        """Return the PEM certificates of the CAs whose client certificates are accepted.
 
-        They include the latest former authority, so that one change of key locks nobody out.
+        The most recently replaced CA is normally included, so that a single change of the CA key
+        locks no client out.
         """
         before = (
             each.certificate for each in self.former[:1] if not each.refuses_client_certificates
@@ -475,9 +528,10 @@ class AuthorityLineage:
 def is_pinned_ca_or_successor(
     authority: x509.Certificate, former: Sequence[FormerAuthority], fingerprint: str
 ) -> bool:
-    """Return whether `authority` has this fingerprint, or is a proven successor of a CA that has.
+    """Return whether the CA certificate `authority` has the pinned public key `fingerprint`, or is
+    linked to the pinned CA by the cross-signed certificates in `former`.
 
-    The arguments are untrusted: both the certificates and their order are checked.
+    The certificates are untrusted input, so their signatures and order are checked.
     """
     for each in former:
         if public_key_fingerprint(authority.public_key()) == fingerprint:
@@ -486,8 +540,9 @@ def is_pinned_ca_or_successor(
             signer = x509.load_der_x509_certificate(each.certificate)
             successor = x509.load_der_x509_certificate(each.successor_certificate)
             successor.verify_directly_issued_by(signer)
-            # Check that the successor is a CA certificate. The same key also signs members'
-            # certificates, so the signature alone proves nothing.
+            # Read BasicConstraints to check that the cross-signed certificate is a CA certificate.
+            # The old CA key also signed ordinary member certificates, so a valid signature is not
+            # enough.
             limits = successor.extensions.get_extension_for_class(x509.BasicConstraints).value
         except (*X509_PARSE_ERRORS, TypeError, InvalidSignature, x509.ExtensionNotFound):
             return False
@@ -498,7 +553,9 @@ def is_pinned_ca_or_successor(
 
 
 def parse_certificate(certificate: bytes) -> x509.Certificate | None:
-    """Parse a peer's certificate (DER), or return None if only OpenSSL can read it."""
+    """Parse a TLS peer's DER certificate. Return None if the `cryptography` library rejects the
+    certificate, which can happen even after OpenSSL has accepted it.
+    """
     try:
         return x509.load_der_x509_certificate(certificate)
     except X509_PARSE_ERRORS:
@@ -513,7 +570,9 @@ def trusted_authorities_pem(secret: ClusterSecret, generation: int) -> str:
 
 
 def all_generations_pem(secret: ClusterSecret) -> str:
-    """Return the CA certificates (PEM) of all generations, for a caller who only knows the key."""
+    """Return the PEM certificates of every CA rotation that can be derived from the cluster key,
+    for a caller that has the key but does not know how often the CA was rotated.
+    """
     generations = range(1, CA_GENERATIONS_MAX + 1)
     return "".join(
         ClusterCertificateAuthority.derive_from_cluster_key(secret, each).certificate()

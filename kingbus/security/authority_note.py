@@ -1,8 +1,8 @@
-"""Records the cluster's current CA in a file, for commands that cannot read a running node's log.
+"""Stores in a file how often the cluster's certificate authority has been rotated (its generation),
+for commands that cannot read a running node's Raft log.
 
-The cluster key alone does not say how often `ca rotate` has run, so a node notes the generation in
-its data directory. Nodes never read the note. Without the note, commands assume the first
-generation.
+The cluster key alone does not say how often `ca rotate` has run. A node writes the file in its data
+directory, and never reads it. If the file is missing, commands assume generation 1.
 """
 
 from contextlib import suppress
@@ -14,13 +14,18 @@ from kingbus.security.secrets import ClusterSecret
 
 
 def write_ca_generation_file(path: Path, trust: TrustedAuthorities) -> None:
-    """Write the current key id and CA generation to `path`. Raises OSError. Blocks."""
+    """Write the cluster key's id and the CA's rotation number to `path`, so that local commands can
+    derive the current CA. Does blocking I/O, and raises OSError.
+    """
     text = f"{trust.secret.key_id} {trust.generation}\n"
     replace_file(path, text.encode(), mode=0o640)
 
 
 def read_ca_generation_file(path: Path, secret: ClusterSecret) -> TrustedAuthorities:
-    """Read which CA the node trusted when it last ran, or assume the first generation. Blocks."""
+    """Return the cluster CAs to trust, using the key id and CA rotation number that the node last
+    wrote to `path`. If the file is unusable, assume that the CA was never rotated. Does blocking
+    I/O.
+    """
     with suppress(OSError, ValueError):
         key_id, generation = path.read_text().split()
         if (present := secret.with_current_key(key_id)) is not None:

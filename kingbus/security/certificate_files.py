@@ -1,7 +1,7 @@
-"""Reads certificate files that operators provide, and says what is wrong with them.
+"""Reads and validates the TLS certificate, key and CA files that operators provide.
 
-Every message names the file and the cause. This module must not depend on what a certificate is
-for.
+Every error message names the file and the cause. This module must not depend on which connection a
+certificate is used for.
 """
 
 import ipaddress
@@ -26,7 +26,9 @@ from kingbus.syscalls import create_memory_file
 X509NameTuple: TypeAlias = tuple[tuple[tuple[str, str], ...], ...]
 
 FILE_BYTES_MAX: Final = 1 << 20
-"""The largest certificate file that is read. The bundle of all public CAs is a quarter of this."""
+"""The size limit for a certificate, key or CA file. The bundle of all public CAs needs about a
+quarter of this limit.
+"""
 
 _PEM_CRL_PATTERN = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL-----", re.DOTALL)
 _PEM_BEGIN_PATTERN = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----", re.MULTILINE)
@@ -41,11 +43,15 @@ _KEY_MISMATCH_REASONS = frozenset(
 _UNKNOWN_ISSUER_CODES = frozenset({18, 19, 20, 21})
 """The numbers of OpenSSL's `X509_V_ERR_...` errors that mean that the issuer is not trusted."""
 X509_PARSE_ERRORS: Final = (ValueError, x509.InvalidVersion)
-"""The errors that `x509` raises for certificates that only the less strict OpenSSL can read."""
+"""The exceptions that the `cryptography` library raises when it cannot parse a certificate. OpenSSL
+is less strict, and may still accept that certificate.
+"""
 
 
 class CertificateError(KingbusError):
-    """An unusable file. `part` is `cert`, `key` or `ca`; empty if two files do not fit together."""
+    """A TLS certificate, key or CA file cannot be used. `part` says which file: `cert`, `key` or
+    `ca`. It is empty if the certificate and key do not match.
+    """
 
     def __init__(self, part: str, message: str) -> None:
         super().__init__(message)
@@ -54,22 +60,28 @@ class CertificateError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertificatePair:
-    """A certificate with its chain, and its key."""
+    """A TLS certificate chain and its private key, as read from an operator's PEM files."""
 
     cert: Path
     chain: tuple[x509.Certificate, ...]
-    """The parsed certificates, the node's own first. Empty if only OpenSSL can read the file."""
+    """The parsed certificate chain, beginning with the leaf certificate. It is empty if the
+    `cryptography` library cannot parse the file, although OpenSSL can.
+    """
     certificates: bytes = field(repr=False)
     key: bytes = field(repr=False)
 
     @property
     def expires(self) -> datetime | None:
-        """The end of the certificate's validity."""
+        """The time at which the certificate expires, or None if the certificate could not be
+        parsed.
+        """
         return self.chain[0].not_valid_after_utc if self.chain else None
 
     @property
     def fingerprint(self) -> bytes:
-        """The SHA-256 of the certificate."""
+        """The SHA-256 digest of the leaf certificate, or empty bytes if the certificate could not
+        be parsed.
+        """
         return self.chain[0].fingerprint(hashes.SHA256()) if self.chain else b""
 
     def validity_problem(self, now: datetime) -> str:
@@ -87,7 +99,9 @@ class CertificatePair:
         return ""
 
     def server_usage_problem(self) -> str:
-        """Return a message if the certificate is not meant for servers, or else an empty string."""
+        """Return an error message if the certificate's extendedKeyUsage lacks serverAuth, and
+        otherwise an empty string.
+        """
         with suppress(IndexError, ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
             purposes = self.chain[0].extensions.get_extension_for_class(x509.ExtendedKeyUsage)
             if ExtendedKeyUsageOID.SERVER_AUTH not in purposes.value:
@@ -109,13 +123,17 @@ class CertificatePair:
         return context
 
     def load_into(self, context: ssl.SSLContext) -> None:
-        """Make a context use this certificate. Raises OSError."""
+        """Load this certificate chain and its private key into the TLS `context`. Raises
+        OSError.
+        """
         load_pem(context, self.certificates, self.key)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RevocationList:
-    """A revocation list: serial numbers, and the `issuer` in the form of `getpeercert`."""
+    """A parsed certificate revocation list (CRL): the revoked serial numbers, and their `issuer` in
+    the format that `SSLSocket.getpeercert` returns.
+    """
 
     issuer: X509NameTuple
     serials: frozenset[int]
@@ -133,19 +151,25 @@ class CaCertificateBundle:
 
     @property
     def pem(self) -> str:
-        """The certificates as PEM, without the file's other text, which may be in any encoding."""
+        """The CA certificates, encoded again as PEM. Comments from the original file are left out,
+        because they may be in any character encoding.
+        """
         encoded = (each.public_bytes(serialization.Encoding.PEM) for each in self.chain)
         return b"".join(encoded).decode()
 
     @property
     def can_sign(self) -> bool:
-        """Whether at least one of the certificates belongs to a CA, not to a server or a client."""
+        """Whether at least one certificate in the file is a CA certificate or is self-signed. Also
+        true if the certificates could not be parsed.
+        """
         return not self.chain or any(map(_is_ca_certificate, self.chain))
 
     def verification_problem(self, pair: CertificatePair) -> str:
-        """Return why a client with these CAs would refuse `pair`, or "" if it would accept it.
+        """Return why a TLS client that trusts these CAs would refuse the server certificate `pair`,
+        or "" if it would accept it.
 
-        A handshake in memory decides, because a chain can be wrong in many ways. Raises OSError.
+        The check performs a real handshake in memory, because a chain can be wrong in many ways.
+        Raises OSError.
         """
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False
@@ -166,7 +190,9 @@ class CaCertificateBundle:
         return ""
 
     def load_into(self, context: ssl.SSLContext) -> None:
-        """Make `context` verify the other side with these authorities. Raises OSError."""
+        """Load these CA certificates into the TLS `context`, which then verifies its peer's
+        certificate against them. Raises OSError.
+        """
         with _as_in_memory_files(self.text) as (file,):
             context.load_verify_locations(file)
         if self.can_sign:
@@ -229,27 +255,31 @@ def host_mismatch(certificate: x509.Certificate | None, host: str) -> str:
 
 
 def read_authorities(path: Path) -> CaCertificateBundle:
-    """Read the authorities in a file. Does not check dates. Raises CertificateError."""
+    """Read the CA certificates from a PEM file, without checking their expiry dates. Raises
+    CertificateError.
+    """
     text = _read_pem_file(path, "ca")
     if not _has_certificate(text):
         raise CertificateError("ca", f"{path} holds {_describe_content(text)}, not a certificate")
     try:
-        # Load the text that was already read instead of the path, because a pipe can be read only
-        # once.
+        # Give OpenSSL an in-memory copy of the CA file instead of its path, because the path may be
+        # a pipe, which can be read only once.
         with _as_in_memory_files(text) as (file,):
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(file)
     except OSError as error:
         _check_pem_complete(path, text, "ca")
         for each in _PEM_CRL_PATTERN.findall(text):
-            # Parse each revocation list to find a damaged one, because OpenSSL does not say which
-            # part is damaged.
+            # OpenSSL rejected the CA file without saying where. Parse each revocation list in the
+            # file, so that a damaged list gets a specific error.
             _parse_revocation_list(path, each)
         raise CertificateError("ca", f"{path} cannot be used: {_openssl_reason(error)}") from None
     return CaCertificateBundle(path=path, chain=_parse_certificates(text), text=text)
 
 
 def read_authorities_of_clients(path: Path) -> CaCertificateBundle:
-    """Read a CA file like `read_authorities`, and also its revocation lists for clients."""
+    """Read the PEM file with the CAs that verify client certificates, including the certificate
+    revocation lists in that file. Raises CertificateError.
+    """
     found = read_authorities(path)
     lists = [
         _load_signed_crl(path, each, found.chain) for each in _PEM_CRL_PATTERN.findall(found.text)
@@ -258,17 +288,20 @@ def read_authorities_of_clients(path: Path) -> CaCertificateBundle:
 
 
 def set_chain_rules(context: ssl.SSLContext) -> None:
-    """Make a context accept the same chains on every port, and with every Python.
+    """Set the certificate verification flags of a TLS context, so that all ports and all Python
+    versions accept the same chains.
 
-    An intermediate authority is trusted without its root. The strict rules are off: they are the
-    default since Python 3.13, but refuse an authority made by a plain `openssl req -x509`.
+    An intermediate CA is trusted without its root. VERIFY_X509_STRICT, the default since Python
+    3.13, is turned off because it refuses a CA made by a plain `openssl req -x509`.
     """
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
 
 
 def load_pem(context: ssl.SSLContext, certificates: bytes, key: bytes) -> None:
-    """Make a context use a certificate that is in memory. Raises OSError."""
+    """Load a PEM certificate chain and private key from bytes into the TLS `context`, without
+    writing them to disk. Raises OSError.
+    """
     with _as_in_memory_files(certificates, key) as (cert_file, key_file):
         context.load_cert_chain(cert_file, key_file, password=_refuse_passphrase_prompt)
 
@@ -291,7 +324,8 @@ def _as_in_memory_files(*texts: bytes) -> Iterator[list[str]]:
 
 
 def _refuse_passphrase_prompt() -> str:
-    # Without this callback, OpenSSL would ask at the terminal, and a service would hang.
+    # Fail when a private key needs a passphrase. Otherwise OpenSSL would prompt at the terminal,
+    # and a service would hang.
     raise ssl.SSLError("the key has a passphrase")
 
 
@@ -301,8 +335,8 @@ def _read_pem_file(path: Path, part: str) -> bytes:
             text = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         raise CertificateError(part, f"{path}: {error.strerror}") from None
-    # This error means that the path contains a NUL character, which a source's stored TLS options
-    # may have.
+    # `open` raises ValueError for a path with a NUL character, which can come from the TLS options
+    # that a user configured for a source server.
     except ValueError as error:
         raise CertificateError(part, f"{path}: {error}") from None
     if len(text) > FILE_BYTES_MAX:
@@ -348,8 +382,8 @@ def _parse_certificates(text: bytes) -> tuple[x509.Certificate, ...]:
     try:
         return tuple(x509.load_pem_x509_certificates(text))
     except X509_PARSE_ERRORS:
-        # Return no parsed certificates and let OpenSSL judge the file, because OpenSSL is less
-        # strict.
+        # If the `cryptography` library cannot parse the certificates, return none instead of
+        # failing, because the less strict OpenSSL may still accept the file.
         return ()
 
 
@@ -441,7 +475,7 @@ def _name_matches_host(name: object, host: str) -> bool:
     except ValueError:
         pass
     known, host = str(name).lower().rstrip("."), host.lower().rstrip(".")
-    # `*` stands for one label, as in RFC 6125.
+    # In a wildcard name such as `*.example.com`, the `*` matches exactly one DNS label (RFC 6125).
     return known == host or (known.startswith("*.") and host.partition(".")[2] == known[2:])
 
 

@@ -1,7 +1,8 @@
-"""Reads files again when they change, and keeps the previous content while they are unusable.
+"""Reloads TLS certificate files when they change on disk, and keeps using the previous content
+while the new files are unusable.
 
-This module decides when a change is complete, and logs the change. It must not depend on what the
-files contain.
+This module decides when a replacement is complete, and logs it. Callers supply the function that
+parses the files.
 """
 
 import threading
@@ -22,14 +23,17 @@ FileStamps = tuple[tuple[int, ...] | None, ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertificateState:
-    """The state of a certificate in use, for the status and the metrics.
+    """The file name, expiry date and any error of a TLS certificate in use, for status output and
+    metrics.
 
-    `file` is empty if the cluster issued the certificate. `problem` says why the certificate, or
-    its new files, cannot be used.
+    `file` is empty if the cluster's built-in CA issued the certificate. `problem` says why the
+    certificate, or the files that replace it, cannot be used.
     """
 
     certificate_purpose: str
-    """The certificate's purpose: `admin`, `peer`, `server` or `source`."""
+    """Which connections use the TLS certificate: `admin` (admin API), `peer` (other nodes),
+    `server` (replicas) or `source` (the source database).
+    """
     file: str = ""
     expires: datetime | None = None
     problem: str = ""
@@ -38,10 +42,11 @@ class CertificateState:
 
 
 class ReloadedFiles(Generic[T]):
-    """A `value` that is read from files, and read again when the files change.
+    """Holds `value`, the parsed content of TLS certificate files, and reloads it when the files
+    change.
 
     `key` is the configuration key that names the files. The class is thread-safe, and its methods
-    block.
+    do blocking I/O.
     """
 
     def __init__(
@@ -75,11 +80,12 @@ class ReloadedFiles(Generic[T]):
         return bool(self.problem and self._outdated(self.value, datetime.now(UTC)))
 
     def refresh(self, objection: Callable[[T], str] = lambda _: "") -> bool:
-        """Read the files again if they have changed, and return whether there is a new `value`.
+        """Reload the certificate files if they have changed, and return whether `value` was
+        replaced.
 
-        A problem is reported only if it is still there at the next call, because a certificate and
-        its key are replaced one after the other. `objection` returns why valid content must not be
-        used yet.
+        An error is reported only if it persists until the next call, because a certificate and its
+        key are not replaced at the same instant. The callback `objection` can postpone the use of
+        valid files by returning a reason.
         """
         with self._lock:
             stamps = self._current_file_stamps()

@@ -44,7 +44,9 @@ class ConnectionTls:
     is_verified: bool = False
 
     def __str__(self) -> str:
-        """Describe the connection for a log line, in terms that can be compared with REQUIRE."""
+        """Describe the connection's TLS version, cipher and client certificate for a log line, in
+        the SUBJECT and ISSUER syntax of MySQL's REQUIRE clause.
+        """
         if not self.protocol:
             return "no TLS"
         shown = (
@@ -94,7 +96,8 @@ def format_x509_name(name: Iterable[Iterable[tuple[str, str]]]) -> str:
 
 
 def _escape_name_value(value: str) -> str:
-    # Escape the separators, or one value could pass for two attributes.
+    # Escape `/` and `+`, which separate the attributes of an X.509 name, so that a crafted value
+    # cannot pose as two attributes.
     value = value.replace("/", "\\/").replace("+", "\\+")
     return "".join(
         chr(byte) if 0x20 <= byte <= 0x7E else f"\\x{byte:02X}" for byte in value.encode()
@@ -116,7 +119,9 @@ class AccountTlsRequirement:
 
     @classmethod
     def stored(cls, record: TlsRequirement) -> "AccountTlsRequirement":
-        """Build the requirement from its protobuf form in the log."""
+        """Build an account's TLS requirement (its REQUIRE clause) from the protobuf message that is
+        stored in the Raft log.
+        """
         return cls(
             kind=record.kind,
             subject=record.subject,
@@ -125,8 +130,8 @@ class AccountTlsRequirement:
         )
 
     def to_record(self) -> TlsRequirement | None:
-        """Convert the requirement to its protobuf form for the log, or None if nothing is
-        required.
+        """Convert the account's TLS requirement to the protobuf message that is stored in the Raft
+        log. Return None for REQUIRE NONE.
         """
         if not self.kind:
             return None
@@ -136,11 +141,15 @@ class AccountTlsRequirement:
 
     @property
     def needs_certificate(self) -> bool:
-        """Whether the client needs a certificate. As in MySQL, CIPHER alone requires one too."""
+        """Whether the account's REQUIRE clause demands a client certificate. As in MySQL, REQUIRE
+        CIPHER alone demands a certificate too.
+        """
         return self.kind in {"X509", "SPECIFIED"}
 
     def is_met(self, by: ConnectionTls) -> bool:
-        """Return whether an account with this requirement may log in over this connection."""
+        """Return whether the TLS properties of the connection `by` satisfy this account's REQUIRE
+        clause.
+        """
         match self.kind:
             case "":
                 return True
@@ -154,8 +163,8 @@ class AccountTlsRequirement:
                     and self.issuer in {"", by.issuer}
                     and self.cipher in {"", by.cipher}
                 )
-            # Refuse the login for an unknown kind of requirement, which a later version may have
-            # written.
+            # Refuse the login if the account has an unknown kind of TLS requirement, which a newer
+            # kingbus version may have stored.
             case _:
                 return False
 

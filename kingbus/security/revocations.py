@@ -1,9 +1,9 @@
-"""Decides whether a client certificate is revoked.
+"""Decides whether a TLS client certificate is revoked.
 
-Revocations by the cluster's own authority are stored in the log, by common name. Each revocation
-draws a random prefix, and from then on only certificates whose serial number begins with that
-prefix are valid. So no clock decides which certificate came before the revocation. Other
-authorities have revocation lists with serial numbers.
+Certificates from the cluster's built-in CA are revoked by common name, in the Raft log. Each
+revocation chooses a random prefix, and from then on only that name's certificates whose serial
+number begins with the prefix are valid. This avoids comparing clocks. Certificates from other CAs
+are checked against ordinary revocation lists (CRLs).
 """
 
 from collections.abc import Iterable, Mapping
@@ -51,15 +51,17 @@ class Revocations:
         )
 
     def earliest_valid_issue_time(self, name: str) -> int:
-        """Return the earliest issue time at which a certificate for `name` is valid, or 0 for
-        any.
+        """Return the Unix time before which client certificates for the common name `name` must not
+        have been issued, because they were revoked. Return 0 if the name was not revoked by time.
         """
         if name not in self.times or name in self.serial_prefixes:
             return 0
         return self.times[name] + CLOCK_TOLERANCE_SECONDS + 1
 
     def with_revocation_lists(self, lists: Iterable[RevocationList]) -> Self:
-        """Return a copy of these revocations with the revocation lists of other authorities."""
+        """Return a copy that also checks client certificates against the certificate revocation
+        lists (CRLs) `lists`, which come from external CAs.
+        """
         return replace(self, revocation_lists=tuple(lists))
 
     def is_certificate_revoked(self, client: ConnectionTls) -> bool:

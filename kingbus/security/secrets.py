@@ -1,13 +1,13 @@
-"""Secrets: values that are never printed, and the cluster key, which seals passwords in the log.
+"""Keeps secrets out of printed output, and encrypts the passwords that are stored in the Raft log.
 
-This module has `Secret` (a string whose repr hides it) and `ClusterSecret` (AES-GCM with one key
-per cluster). The key itself is never in the log. A `ClusterKey` command announces its id and a
-known text sealed with it, so that a node with another key finds out at its start and not at a
-failover. The purpose of each sealed text is part of its associated data, so a sealed password
-cannot be used elsewhere in the log. A key may be replaced by another one, which the announcement
-then contains, sealed with the one before.
+`Secret` is a string whose repr hides its value. `ClusterSecret` is the encryption key that all
+nodes share. It uses AES-GCM (NIST SP 800-38D) with a 256-bit key and a new random 96-bit nonce for
+each text. A text's purpose is part of the associated data, so an encrypted password cannot be
+reused for another purpose.
 
-AES-GCM as in NIST SP 800-38D: a 256-bit key and a new random 96-bit nonce for each text.
+The key is never in the Raft log in plain form. A `ClusterKey` log entry holds the key's id and a
+known text encrypted with the key, so that a node with a wrong key finds out at startup and not at a
+failover. When the key is replaced, that entry may hold the new key, encrypted with the old key.
 """
 
 from __future__ import annotations
@@ -31,9 +31,12 @@ if TYPE_CHECKING:
 
 KEY_BYTES = 32
 KEYS_PER_FILE_MAX = 50
-"""The maximum number of keys in one file."""
+"""The maximum number of encryption keys in the cluster key file: the current key, and other keys
+that are kept for decryption.
+"""
 NONCE_BYTES = 12
-# This limit is generous, because MySQL accepts no password longer than a few hundred bytes.
+# The size limit for a secret that is encrypted with the cluster key. It is generous, because MySQL
+# accepts no password longer than a few hundred bytes.
 SECRET_TEXT_BYTES_MAX = 4096
 FILE_BYTES_MAX = 4096
 
@@ -45,7 +48,7 @@ _KEY_CHECK_PLAINTEXT = "kingbus cluster key"
 
 
 class SecretError(KingbusError):
-    """A secret that cannot be read or opened."""
+    """A password, token or key cannot be read from its file, encrypted or decrypted."""
 
 
 class WrongKeyError(SecretError):
@@ -57,7 +60,7 @@ class WrongKeyError(SecretError):
 
 
 class KeyFormatError(SecretError):
-    """A key file whose content is not a key."""
+    """An encryption key file does not consist of lines of 64 hexadecimal digits."""
 
 
 class ClusterKeyWriteError(KingbusError):
@@ -65,7 +68,9 @@ class ClusterKeyWriteError(KingbusError):
 
 
 class Secret:
-    """A text that is hidden in every repr, format and log; `reveal` returns it."""
+    """A string, such as a password, that is shown as `***` by `repr`, `str` and log output.
+    `reveal` returns the real value.
+    """
 
     __slots__ = ("_text",)
 
@@ -98,9 +103,10 @@ class Secret:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterSecret:
-    """The encryption key of a cluster. `key_id` identifies the key without revealing it.
+    """The AES key that all nodes of a cluster share for encrypting stored passwords. `key_id`
+    identifies the key without revealing it.
 
-    `decrypt_only_keys` are former keys and perhaps the next key. They are only used to decrypt.
+    During and after a key rotation, `decrypt_only_keys` holds former keys and perhaps the next key.
     """
 
     key_id: str
@@ -109,7 +115,9 @@ class ClusterSecret:
 
     @classmethod
     def from_key_bytes(cls, key: bytes) -> Self:
-        """Build the secret for a key of exactly 32 bytes. Raises SecretError for another length."""
+        """Create a cluster encryption key from exactly 32 raw bytes, and derive its id. Raises
+        SecretError for another length.
+        """
         if len(key) != KEY_BYTES:
             raise SecretError(f"a key has {KEY_BYTES} bytes, this one has {len(key)}")
         return cls(key_id=hashlib.sha256(b"kingbus key id" + key).hexdigest()[:16], key=key)
@@ -134,10 +142,12 @@ class ClusterSecret:
 
     @classmethod
     def load(cls, path: Path, what: str = "cluster key") -> Self:
-        """Read a key file: 64 hexadecimal digits, as written by `store` and `openssl rand -hex 32`.
-        Further lines are `decrypt_only_keys`.
+        """Read an encryption key from a file whose first line has 64 hexadecimal digits, as
+        `openssl rand -hex 32` prints them. Further lines are keys that are used only for
+        decryption.
 
-        Raises SecretError, naming the file, if it is missing, malformed or readable by others.
+        Raises SecretError, naming the file, if the file is missing, malformed or readable by other
+        users.
         """
         try:
             text = read_text(path, FILE_BYTES_MAX)
@@ -173,15 +183,17 @@ class ClusterSecret:
         return [each.key_id for each in (self, *self.decrypt_only_keys)]
 
     def with_current_key(self, key_id: str) -> ClusterSecret | None:
-        """Return this secret with `key_id` as the current key, or None if that key is unknown."""
+        """Return a copy of this set of cluster keys in which the key with id `key_id` is used for
+        encryption, or None if the set has no such key.
+        """
         if key_id == self.key_id:
             return self
         found = next((each for each in self.decrypt_only_keys if each.key_id == key_id), None)
         return self.with_successor(found) if found is not None else None
 
     def with_other_key(self, key: ClusterSecret) -> ClusterSecret:
-        """Return a copy that also knows `key`, for decryption only. The current key stays the
-        same.
+        """Return a copy of this set of cluster keys with `key` added for decryption only. The key
+        used for encryption stays the same.
         """
         return replace(
             self,
@@ -191,17 +203,17 @@ class ClusterSecret:
         )
 
     def with_successor(self, key: ClusterSecret) -> ClusterSecret:
-        """Return a secret with `key` as the current key, and all keys of this secret as
-        `decrypt_only_keys`.
+        """Return a set of cluster keys that encrypts with the new `key`, and keeps the existing
+        keys only for decrypting older data.
         """
         known = (replace(self, decrypt_only_keys=()), *self.decrypt_only_keys)
         others = tuple(each for each in known if each.key_id != key.key_id)
         return replace(key, decrypt_only_keys=others[: KEYS_PER_FILE_MAX - 1])
 
     def store(self, path: Path) -> None:
-        """Write the key and its others to `path`, mode 0600, atomically and synced.
-
-        Raises ClusterKeyWriteError.
+        """Write the current cluster key and the decrypt-only keys to `path`, one per line in
+        hexadecimal. The file is replaced atomically, synced, and has mode 0600. Raises
+        ClusterKeyWriteError.
         """
         text = "".join(f"{each.key.hex()}\n" for each in (self, *self.decrypt_only_keys))
         try:
@@ -212,7 +224,9 @@ class ClusterSecret:
             ) from error
 
     def seal(self, text: str, purpose: str) -> command_pb2.Sealed:
-        """Encrypt `text`; `open` must be given the same purpose."""
+        """Encrypt `text` with the cluster key (AES-GCM). `purpose`, such as `source-password`, is
+        authenticated too, so decryption succeeds only with the same purpose.
+        """
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
         from kingbus.pb import command_pb2
@@ -227,8 +241,8 @@ class ClusterSecret:
         return command_pb2.Sealed(key_id=self.key_id, nonce=nonce, ciphertext=ciphertext)
 
     def open(self, sealed: command_pb2.Sealed, purpose: str) -> str:
-        """Decrypt a sealed text with this key or one of the `decrypt_only_keys`. Raises
-        WrongKeyError.
+        """Decrypt the encrypted text `sealed` with whichever known cluster key encrypted it. Raises
+        WrongKeyError if that key is unknown, `purpose` does not match, or the text was altered.
         """
         from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -265,10 +279,10 @@ class ClusterSecret:
     def announce_as_replacement(
         self, former: ClusterSecret, *, handed: bool
     ) -> command_pb2.ClusterKey:
-        """Build the announcement that this key replaces the key `former`.
+        """Build the Raft log record that declares that this key replaces the cluster key `former`.
 
-        With `handed`, the announcement contains this key, encrypted with the former key, so that
-        members get the new key from the log.
+        If `handed` is true, the record also contains the new key, encrypted with the former key, so
+        that the other nodes need not be given the key by hand.
         """
         announced = self.announce()
         announced.former_id = former.key_id
@@ -295,8 +309,8 @@ class ClusterSecret:
         return found
 
     def verify(self, announced: command_pb2.ClusterKey) -> None:
-        """Raise WrongKeyError unless this is the cluster's key, by decrypting the test text that
-        was published with the key's id.
+        """Raise WrongKeyError unless this is the cluster's key. The check decrypts a known test
+        text from `announced`, the Raft log's record of the cluster key.
         """
         if self.open(announced.check, _KEY_CHECK_PURPOSE) != _KEY_CHECK_PLAINTEXT:
             raise WrongKeyError(
@@ -327,7 +341,9 @@ def read_secret_file(path: Path) -> Secret:
 
 
 def read_token_file(path: Path) -> Secret:
-    """Read a token from the first line of a file, fit for an HTTP header. Raises SecretError."""
+    """Read an access token from the first line of a file. Raises SecretError if the token is empty
+    or has unprintable characters, which cannot be sent in an HTTP header.
+    """
     token = read_secret_file(path).reveal().strip()
     if not token:
         raise SecretError(f"{path} is empty")
@@ -337,9 +353,10 @@ def read_token_file(path: Path) -> Secret:
 
 
 def _unreadable_file_message(path: Path, error: Exception) -> str:
-    """Return the message for an unreadable file.
+    """Return the error message for a password or key file that cannot be read.
 
-    A value that does not look like a path is not shown, because it may be the secret itself.
+    If `path` does not look like a real path, it is left out, because the user may have passed the
+    secret itself instead of a file name.
     """
     reason = error.strerror if isinstance(error, OSError) else str(error)
     if os.path.lexists(Path(*path.parts[: 2 if path.is_absolute() else 1])):

@@ -46,10 +46,12 @@ Row = dict[str, Any]
 _CONNECTION_LOST_ERROR_CODES: Final = frozenset(
     (0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169, 4031)
 )
-"""The error numbers that mean a shutdown of the server or a lost connection."""
+"""The PyMySQL error codes that mean that the server is shutting down or the connection was lost, as
+opposed to a rejected statement.
+"""
 _SKIP_GRANT_TABLES_ERROR_CODE: Final = 1290
-"""The error that SHOW GRANTS returns under `--skip-grant-tables`, where everybody may do
-everything.
+"""The MySQL error code that SHOW GRANTS returns on a server started with `--skip-grant-tables`,
+where every user has all privileges.
 """
 _LAST_WORKER_ERROR_QUERY: Final = (
     "SELECT last_error_number, last_error_message"
@@ -58,8 +60,8 @@ _LAST_WORKER_ERROR_QUERY: Final = (
     " ORDER BY last_error_timestamp DESC LIMIT 1"
 )
 _OP_LEGACY_SERVER_CONNECT: Final = 0x4
-"""The OpenSSL option for servers without secure renegotiation. `ssl` has a name for it from Python
-3.12 on.
+"""The value of OpenSSL's SSL_OP_LEGACY_SERVER_CONNECT, which allows TLS with old servers that lack
+secure renegotiation. Python's `ssl` defines the constant only from 3.12 on.
 """
 _LENIENT_UTF8_CODEC_NAME: Final = "kingbus_utf8"
 """The name of a UTF-8 codec that escapes invalid bytes. A server may cut statements in the process
@@ -83,12 +85,12 @@ def open_mysql_connection(
     write_seconds: float,
     policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY,
 ) -> "pymysql.Connection[Any]":
-    """Connect and log in, with the TLS that `policy` requires. A path means a Unix socket. This
-    call blocks.
+    """Open a blocking PyMySQL connection and log in, with the TLS settings that `policy` requires.
+    A `Path` as `address` means a Unix socket.
 
-    Raises the errors of PyMySQL and sockets, and CertificateRefusedError for a server that fails
-    the policy. Raises SourceRefusedError for a server that demands the password itself but may not
-    have it; see `clear_login`, which also explains `is_trusted`.
+    Raises PyMySQL and socket errors, CertificateRefusedError if the server's certificate fails the
+    policy, and SourceRefusedError if the server asks for the clear-text password but may not have
+    it. The module `clear_login` explains that rule and `is_trusted`.
     """
     tls = policy.tls_options
     place: dict[str, Any] = (
@@ -105,7 +107,7 @@ def open_mysql_connection(
             user=user,
             password=password.reveal().encode(),
             charset="utf8mb4",
-            # Leave autocommit alone here, because `set_up_session` sets it after the login.
+            # Tell PyMySQL not to set autocommit, because `set_up_session` sets it after the login.
             autocommit=None,
             connect_timeout=connect_seconds,
             read_timeout=read_seconds,
@@ -127,8 +129,9 @@ def open_mysql_connection(
         policy.raise_if_tls_refused(str(address), error)
         if not is_tls_too_old(error):
             raise
-    # Retry with the old TLS of MySQL before 5.7.28. That is no loss of security, because a server
-    # without any TLS is accepted too.
+    # The TLS handshake failed because the server is too old (MySQL before 5.7.28), so retry with
+    # old protocols and ciphers allowed. This loses no security, because a server without TLS is
+    # accepted too.
     context = create_bare_tls_context(tls)
     context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
     context.options |= _OP_LEGACY_SERVER_CONNECT
@@ -159,8 +162,8 @@ class Client:
         """Store the connection settings without connecting.
 
         `login_seconds` is the timeout for each packet of the login, and `seconds` for the answer to
-        a query. See `clear_login` for `is_trusted`. With `reconnects`, the next use after a lost
-        connection logs in again.
+        a query. `is_trusted` affects whether the server may be sent the password in clear text (see
+        `clear_login`). With `reconnects`, the next use after a lost connection logs in again.
         """
         self._is_trusted = is_trusted
         self._policy = policy
@@ -228,8 +231,8 @@ class Client:
         return self._dialect
 
     def replica_status(self, *, seconds: float = 0.0) -> list[ReplicaStatus]:
-        """Read the status of all replication channels. The list is empty only if the server is no
-        replica.
+        """Run SHOW REPLICA STATUS (or its equivalent), and return one status for each replication
+        channel. The list is empty only if the server is not a replica.
         """
         rows = self.ask(self.dialect().replica_status_statement, seconds=seconds)
         return [
@@ -271,10 +274,11 @@ class Client:
         )
 
     def stream_binlog_events(self, skipped: GtidSet) -> Generator[bytes, None, None]:
-        """Yield the events of the server's binary log that are not in `skipped`, over a separate
-        connection.
+        """Open a separate connection, and yield the events of the server's binary log, except for
+        the transactions in the GTID set `skipped`.
 
-        MariaDB skips everything up to the GTID position that corresponds to the set.
+        MariaDB cannot skip an arbitrary set, so it starts after the GTID position that corresponds
+        to `skipped`.
         """
         command = dump_by_gtid_set_command(skipped, server_id=0, flags=DumpFlag.NON_BLOCK)
         is_mariadb = self.dialect().is_mariadb
@@ -322,25 +326,27 @@ class Client:
         return self._connection
 
     def _add_parallel_worker_error(self, channel: ReplicaStatus, seconds: float) -> ReplicaStatus:
-        """Add the failed worker's error, which the replica status lacks if MySQL applies in
-        parallel.
+        """Return the replica status `channel` with the error of the failed applier worker, read
+        from performance_schema. With parallel replication, MySQL's replica status shows only the
+        coordinator's generic error.
         """
         if not channel.apply_error or self.dialect().is_mariadb:
             return channel
         try:
             failed = self.rows(_LAST_WORKER_ERROR_QUERY, (channel.name,), seconds=seconds)
         except ServerRefusedError:
-            # Keep the coordinator's error if the workers' table cannot be read; that error at least
-            # says where to look.
+            # If performance_schema cannot be queried for the failed replication worker's error,
+            # keep the generic error from SHOW REPLICA STATUS.
             return channel
         return replace(channel, apply_error=ThreadError(*failed[0])) if failed else channel
 
     @contextlib.contextmanager
     def _close_if_lost(self) -> Iterator[None]:
-        """Translate the driver's errors, and close the connection if it is lost.
+        """Translate PyMySQL's errors into kingbus's exceptions, and close the connection if it was
+        lost.
 
-        The connection is also closed after Ctrl-C, which may leave half an answer unread. The
-        statements with which a command then cleans up get a new connection.
+        The connection is also closed after Ctrl-C, which may leave half a result unread, so that
+        any cleanup statements run on a new connection.
         """
         try:
             with _translate_errors(self.address):

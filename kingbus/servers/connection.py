@@ -66,9 +66,9 @@ from kingbus.servers.wire.tls import SourceTlsContextCache
 from kingbus.texts import quote_sql_string
 
 CONNECT_SECONDS_MAX: Final = 9.0
-"""The timeout for the TCP connection. It is shorter than the timeout of a source check, so that a
-check can distinguish a missing host from a source that is slow to greet, for example because of its
-DNS.
+"""The timeout for opening the TCP connection to a source server. It is shorter than the 10 s limit
+for checking a source, so that the check can tell an unreachable host from a server that is slow to
+send its greeting.
 """
 
 HEARTBEAT_SECONDS: Final = 1.0
@@ -76,24 +76,29 @@ HEARTBEAT_SECONDS: Final = 1.0
 noticed within seconds.
 """
 DUMP_SILENCE_SECONDS_MAX: Final = 30.0
-"""How long a dump may be silent before the connection counts as lost. A longer `connect-timeout`
-applies instead, because a source sends nothing while it searches for the beginning of a dump.
+"""How long the source may send nothing on a replication connection before the connection counts as
+lost. A longer `connect-timeout` overrides this, because a source is silent while it searches its
+binlog for the start position.
 """
 
 _SOURCE_THREADS_MAX: Final = 1000
-"""The limit for threads that wait for sources, of which each channel needs a few. They do not count
-against trio's default limit of 40, which other tasks need to look up host names.
+"""The maximum number of threads for blocking calls to source servers. These threads have their own
+limiter, so that they cannot use up trio's 40 default threads, which DNS look-ups need.
 """
 _source_thread_limiter = trio.CapacityLimiter(_SOURCE_THREADS_MAX)
 
 _MISSING_PRIVILEGE_ERROR_CODES: Final = frozenset((1044, 1045, 1227))
-"""Errors by which servers of different versions refuse a user who may not replicate."""
+"""The MySQL error codes with which different server versions refuse a user that lacks the privilege
+REPLICATION SLAVE.
+"""
 
 _T = TypeVar("_T")
 
 
 class SourceConnection:
-    """One connection to a source. Use `open` to create it."""
+    """A connection to the source database server, for querying its state and then receiving its
+    binlog. Create instances with `open`.
+    """
 
     def __init__(
         self, connection: "Connection[Any]", address: str, user: str, seconds: float
@@ -128,15 +133,15 @@ class SourceConnection:
         traits: ClientSessionOptions | None = None,
         port: int = 0,
     ) -> "SourceConnection":
-        """Connect to a source and log in.
+        """Connect to a source database server and log in.
 
-        `compression` is empty, zlib or zstd, and the source must support it. `contexts` caches the
-        TLS contexts from one connection to the next. For `is_trusted` see `clear_login`. A
-        connection with `traits` carries a client's statements, and is not compressed. `seconds` is
-        the timeout for each step of the login and for each later answer. A `port` is used instead
-        of the address's own port; see `extra_port`.
+        `compression` is empty, zlib or zstd, and the source must support it. `contexts` caches TLS
+        contexts between connections. `is_trusted` affects whether the server may be sent the actual
+        password (see `clear_login`). `traits` holds the capabilities and character set of a client
+        whose statements will be forwarded; such a connection is not compressed. `seconds` is the
+        timeout for each login step and each later answer. `port` overrides the port in `address`.
 
-        Raises SourceUnreachableError, SourceRefusedError with the source's own text, and
+        Raises SourceUnreachableError, SourceRefusedError with the source's own message, and
         ReplicationImpossibleError for unusable TLS files.
         """
         try:
@@ -200,9 +205,11 @@ class SourceConnection:
         return self
 
     def _set_up_session(self) -> None:
-        """Apply our session settings, unless the source refuses them.
+        """Set kingbus's standard session variables, such as `sql_mode` and `time_zone`, and ignore
+        an SQL error.
 
-        A source may be another relay or a proxy that serves replicas, but knows few variables.
+        The source may be another relay or a proxy that serves binlogs but does not know these
+        variables.
         """
         try:
             set_up_session(self._parts)
@@ -237,11 +244,15 @@ class SourceConnection:
         return await self._run(self._questions.gtid_sets)
 
     async def introduce(self, *, replica_uuid: str) -> None:
-        """Send this replica's uuid to the source, on a connection that only registers."""
+        """Set `@replica_uuid` at the source, on a connection that will register as a replica but
+        will not request the binlog.
+        """
         await self._run(lambda: self._questions.announce_replica_uuid(replica_uuid))
 
     async def settings(self) -> SourceSettings:
-        """Read the source's settings that can change while it is connected."""
+        """Read the source's settings that can change without a restart, such as `gtid_mode`, binlog
+        retention and whether semi-sync is enabled.
+        """
         return await self._run(self._questions.query_source_settings)
 
     async def is_read_only(self) -> bool:
@@ -251,7 +262,9 @@ class SourceConnection:
         return await self._run(self._questions.query_start_time)
 
     async def run_queries_in_thread(self, ask: Callable[[ServerQueries], _T]) -> _T:
-        """Run a function with blocking queries on this connection, in a thread."""
+        """Call `ask` in a worker thread, passing it an object that runs blocking queries on this
+        connection, and return its result.
+        """
         return await self._run(lambda: ask(self._questions))
 
     async def exceeds_max_connections(self) -> bool:
@@ -274,18 +287,19 @@ class SourceConnection:
         return await self._run(self._questions.find_login_lockout_problem)
 
     async def prepare_as_spare(self) -> SpareAccount:
-        """Prepare this connection to be kept open as a spare, for a time when the source accepts no
-        new logins. From then on `ask` sends no statement that a commit waiting for semi-sync can
-        block.
+        """Prepare this connection to stay open as a spare, which the relay uses if the source stops
+        accepting logins. `ask` must have been called once before.
 
-        Call `ask` once before this method.
+        Afterwards `ask` avoids statements such as SHOW VARIABLES, which can hang behind a commit
+        that waits for a semi-sync acknowledgement.
         """
         self.is_spare = True
         return await self._run(self._questions.prepare_as_spare)
 
     async def ping(self) -> bool:
-        """Check that an idle spare connection still works by reading `read_only`, and return that
-        value. The timeout is as long as the source keeps the idle connection open.
+        """Check that this idle connection to the source still works, by reading `read_only`, and
+        return that value. The read timeout is raised to the session's `wait_timeout` for this
+        query.
         """
         parts = self._parts
         usual, parts._read_timeout = parts._read_timeout, SPARE_WAIT_TIMEOUT_SECONDS  # noqa: SLF001
@@ -299,8 +313,9 @@ class SourceConnection:
         return await self._run(self._questions.poll_commit_state)
 
     async def replication(self, files: Sequence[str]) -> ReplicationState:
-        """Find out whether the server replicates. `files` are binlog file names of its possible
-        sources.
+        """Return whether the server is itself replicating from another server. `files` are binlog
+        file names of its possible sources, used to probe with SOURCE_POS_WAIT if the user may not
+        run SHOW REPLICA STATUS.
         """
         return await self._run(lambda: self._questions.read_replication_state(files))
 
@@ -328,17 +343,18 @@ class SourceConnection:
         return await self._run(self._questions.is_oldest_binlog_empty)
 
     async def request_semi_sync(self) -> str:
-        """Request semi-sync, and return "source" or "master" after the plugin's name, or "" without
-        a plugin.
+        """Ask the source to use semi-sync replication on this connection. Return "source" or
+        "master", whichever word is in the installed plugin's name, or "" if there is no plugin.
 
-        From then on, a source with the plugin sends the two-byte semi-sync header, whether
-        semi-sync is enabled or not.
+        From then on, a source with the plugin prefixes events with the two-byte semi-sync header,
+        even while semi-sync is disabled.
         """
         return await self._run(self._questions.request_semi_sync)
 
     async def kill_previous_dump(self, server_id: int) -> None:
-        """Kill the relay's previous binlog dump on MariaDB, which could otherwise block all logins.
-        Call this before starting a semi-sync dump.
+        """On MariaDB, kill the binlog dump thread left over from the relay's previous connection.
+        Call this before starting semi-sync replication, because MariaDB's own cleanup of that
+        thread can block all logins.
         """
         await self._run(lambda: self._questions.kill_previous_dump(server_id))
 
@@ -372,16 +388,20 @@ class SourceConnection:
     # The following methods support connections that forward a client's statements to the source.
 
     async def server_uuid(self) -> str:
-        """Read the uuid that identifies this server."""
+        """Read the server's `server_uuid`. For MariaDB, which has none, return a substitute derived
+        from the server id.
+        """
         return await self._run(self._questions.server_uuid)
 
     @property
     def thread_id_and_version(self) -> tuple[int, str]:
-        """The connection's id at the source, and the source's version."""
+        """The connection id and the server version that the source sent in its handshake."""
         return self._parts.server_thread_id[0], self._parts.server_version
 
     def take_socket(self) -> socket.socket:
-        """Hand over the socket in non-blocking mode. Afterwards only `close` may be called."""
+        """Switch the connection's socket to non-blocking mode and return it, so that the caller can
+        exchange packets directly. Afterwards only `close` may be called on this object.
+        """
         opened = self._parts._sock  # noqa: SLF001
         assert isinstance(opened, socket.socket), "it is open, and not compressed"
         opened.setblocking(False)
@@ -389,8 +409,9 @@ class SourceConnection:
         return opened
 
     async def start_dump(self, command: int, body: bytes) -> None:
-        """Send a binlog dump command to the source and make the socket non-blocking. Afterwards the
-        connection can only read the dump, send acknowledgements, and close.
+        """Send a COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID command to the source, and make the socket
+        non-blocking. Afterwards the connection can only read binlog events, send semi-sync
+        acknowledgements, and close.
         """
 
         def send() -> None:
@@ -401,7 +422,8 @@ class SourceConnection:
         assert opened is not None, "the command was sent"
         opened.setblocking(False)
         self._socket = opened
-        # A compressed socket cannot be polled, because it has a buffer of its own.
+        # Poll only a plain socket. `CompressedSocket` buffers decompressed data, which
+        # `select.poll` would not see.
         if isinstance(opened, socket.socket):
             self._poll = select.poll()
             self._poll.register(opened, select.POLLIN)
@@ -425,9 +447,8 @@ class SourceConnection:
             raise SourceUnreachableError(f"{self.address}: {error.message}") from error
 
     async def wait_readable(self) -> None:
-        """Wait until there is something to read.
-
-        Raises SourceUnreachableError if the source is silent for too long.
+        """Wait until the source has sent more binlog data. Raises SourceUnreachableError if not
+        even a heartbeat arrives within the timeout.
         """
         assert self._socket is not None, "the dump was started"
         with trio.move_on_after(self._silence_max):
@@ -449,18 +470,16 @@ class SourceConnection:
         return await idle_reads.wait_readable(self._socket.fileno(), read)
 
     def has_buffered_data(self) -> bool:
-        """Return whether `read_without_waiting` may return more data, after a read that did not
-        fill the buffer.
-
-        This is much cheaper than the exception from a read that finds nothing.
+        """Return whether more data from the source may be readable without blocking. Polling is
+        much cheaper than the exception raised by a read that finds nothing.
         """
         return self._poll is None or bool(self._poll.poll(0))
 
     def send_without_waiting(self, data: bytes) -> int:
-        """Send as much as the socket accepts without waiting, and return the number of bytes. Never
-        raises.
+        """Send as much of `data` to the source as the socket accepts without blocking, and return
+        the number of bytes sent. Never raises.
 
-        The remaining bytes must be the next data passed to `send`, which also reports a lost
+        The caller must pass any remaining bytes to `send` next, which also reports a lost
         connection.
         """
         if self._is_sending or not isinstance(self._socket, socket.socket):
@@ -471,11 +490,11 @@ class SourceConnection:
             return 0
 
     async def send(self, data: bytes) -> None:
-        """Send data to the source during a dump, waiting only if necessary. Only one caller may
-        send at a time.
+        """Send `data`, such as a semi-sync acknowledgement, to the source while the binlog is
+        streaming. Only one task may send at a time.
 
-        Raises SourceUnreachableError, also after a cancelled call that may have sent only part of a
-        packet.
+        Raises SourceUnreachableError if the connection is lost, or if an earlier call was cancelled
+        and may have sent only part of a packet.
         """
         assert self._socket is not None, "the dump was started"
         assert not isinstance(self._socket, CompressedSocket), "see unfit_config"

@@ -1,4 +1,6 @@
-"""The replication statements and variables of each flavor and version."""
+"""Builds replication statements and variable names in the syntax of a given MySQL or MariaDB
+version, such as START REPLICA or START SLAVE.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -28,7 +30,9 @@ _CHANNELS_SINCE_VERSION: Final = (5, 7)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dialect:
-    """The replication statements of one server version."""
+    """The replication SQL syntax of one MySQL or MariaDB version, such as CHANGE MASTER TO versus
+    CHANGE REPLICATION SOURCE TO.
+    """
 
     flavor: str
     version: tuple[int, ...]
@@ -74,8 +78,8 @@ class Dialect:
 
     @property
     def has_source_lists(self) -> bool:
-        """Whether the server supports a managed source list for asynchronous connection
-        failover.
+        """Whether the server supports MySQL's asynchronous connection failover with a managed list
+        of sources, from which a replica picks another source when its own fails.
         """
         return not self.is_mariadb and self.version >= MANAGED_SOURCE_LIST_VERSION
 
@@ -89,11 +93,11 @@ class Dialect:
         tls: bool | Mapping[str, str] = False,
         moves: bool = False,
     ) -> str:
-        """Build the CHANGE REPLICATION SOURCE statement that makes the server replicate from this
-        host with GTID auto-positioning.
+        """Build the CHANGE REPLICATION SOURCE statement that makes a server replicate from `host`
+        with GTID auto-positioning.
 
-        With `moves`, the replica connects to the next source in its list after losing a source.
-        `tls` may be the settings of a channel, as in `ReplicaStatus.tls`.
+        `moves` enables MySQL's SOURCE_CONNECTION_AUTO_FAILOVER. `tls` is either a flag or a mapping
+        of TLS options such as `SSL_CA`.
         """
         options = self.replication_source_options(host, port, user, password, tls=tls, moves=moves)
         return self.change_source(options)
@@ -108,8 +112,9 @@ class Dialect:
         tls: bool | Mapping[str, str] = False,
         moves: bool = False,
     ) -> dict[str, str]:
-        """Return the CHANGE REPLICATION SOURCE options for replicating from this host with GTID
-        auto-positioning, in the form that `change_source` takes.
+        """Return the CHANGE REPLICATION SOURCE options for replicating from `host` with GTID
+        auto-positioning, as SQL literals keyed by name without the `SOURCE_` prefix. `moves`
+        enables automatic connection failover.
         """
         options = {
             "HOST": quoted(host),
@@ -132,9 +137,10 @@ class Dialect:
         return options
 
     def change_source(self, options: Mapping[str, str]) -> str:
-        """Write a CHANGE REPLICATION SOURCE statement for the default channel.
+        """Build a CHANGE REPLICATION SOURCE (or CHANGE MASTER) statement for the default channel.
 
-        The keys are the options' names without `SOURCE_` or `MASTER_`, and the values are SQL.
+        The keys of `options` lack the prefix `SOURCE_` or `MASTER_`, and the values are SQL
+        literals, as in `{"PORT": "3306"}`.
         """
         word = self.source_option_prefix
         irregular = {
@@ -151,15 +157,18 @@ class Dialect:
         return self.is_mariadb or self.version >= _CHANNELS_SINCE_VERSION
 
     def for_channel(self, statement: str, name: str) -> str:
-        """Adapt a statement from `attach` or `start` so that it applies to the named channel."""
+        """Rewrite a CHANGE REPLICATION SOURCE or START REPLICA statement so that it applies to the
+        replication channel `name`. MySQL appends FOR CHANNEL, and MariaDB puts the name after the
+        verb.
+        """
         if not self.is_mariadb:
             return f"{statement} FOR CHANNEL {quoted(name)}"
         verb = "CHANGE MASTER" if statement.startswith("CHANGE") else "START SLAVE"
         return f"{verb} {quoted(name)}{statement.removeprefix(verb)}"
 
     def statement_for_channel(self, verb: str, name: str, rest: str = "") -> str:
-        """Build a statement for one channel from a verb such as `stop_replica_statement` and a
-        `rest` such as `IO_THREAD`.
+        """Build a statement for the replication channel `name` from a `verb` such as `STOP REPLICA`
+        and a `rest` such as `IO_THREAD`, in MySQL's or MariaDB's syntax.
         """
         if self.is_mariadb:
             return f"{verb} {quoted(name)} {rest}".rstrip()
@@ -181,7 +190,9 @@ class Dialect:
 
     @property
     def parallel_workers_variable(self) -> str:
-        """The variable with the number of transactions that are applied in parallel."""
+        """The name of the server variable that sets the number of parallel replication workers,
+        such as `replica_parallel_workers`.
+        """
         if self.is_mariadb:
             return "slave_parallel_threads"
         is_new = self.version >= _REPLICA_VARIABLES_SINCE_VERSION
@@ -196,7 +207,9 @@ class Dialect:
 
     @property
     def net_timeout_variable(self) -> str:
-        """The variable with the seconds after which a silent source counts as lost."""
+        """The name of the variable that sets how long a replica waits for data before it
+        reconnects: `replica_net_timeout` or `slave_net_timeout`.
+        """
         return "replica_net_timeout" if self.has_source_variables else "slave_net_timeout"
 
     @property
@@ -235,7 +248,9 @@ class Dialect:
 
     @property
     def binlog_status_statement(self) -> str:
-        """The statement that shows the end of the binary log, and its filters."""
+        """The statement that shows the server's current binlog file, position and filters: SHOW
+        BINARY LOG STATUS or SHOW MASTER STATUS.
+        """
         is_new = not self.is_mariadb and self.version >= _RESET_BINARY_LOGS_SINCE_VERSION
         return "SHOW BINARY LOG STATUS" if is_new else "SHOW MASTER STATUS"
 
@@ -263,7 +278,9 @@ class Dialect:
 
 
 def tls_change_source_options(tls: Mapping[str, str]) -> dict[str, str]:
-    """Convert TLS settings, as in `ReplicaStatus.tls`, to options of `Dialect.change_source`."""
+    """Convert a replication channel's TLS settings, such as `{"SSL_CA": path}`, to quoted option
+    values for a CHANGE REPLICATION SOURCE statement.
+    """
     return {
         name: value if value in {"0", "1"} else quoted(value)
         for name, value in tls.items()

@@ -1,5 +1,5 @@
-"""The errors of requests to a database server. The `Source` errors also tell the receiver when to
-retry.
+"""Exceptions for failed requests to a MySQL or MariaDB server. The classes named `Source...` also
+tell the relay's replication task whether a retry can help.
 """
 
 from typing import Final
@@ -27,7 +27,7 @@ class ServerError(KingbusError):
 
     @property
     def is_full(self) -> bool:
-        """Whether the server has no connection left."""
+        """Whether the server answered "Too many connections" (error 1040)."""
         return self.code == ER_TOO_MANY_CONNECTIONS
 
     @property
@@ -37,7 +37,7 @@ class ServerError(KingbusError):
 
 
 class ServerLostError(ServerError):
-    """A server does not answer."""
+    """The connection to a database server could not be opened, was lost, or timed out."""
 
     @property
     def is_down(self) -> bool:
@@ -51,7 +51,9 @@ class ServerRefusedError(ServerError):
 
 
 class SourceUnreachableError(ServerLostError):
-    """The connection to the source failed or was lost. Retry soon, or try another candidate."""
+    """The connection to the source server failed or was lost. The caller should retry soon, or try
+    another configured source address.
+    """
 
 
 class SourceDownError(SourceUnreachableError):
@@ -59,14 +61,18 @@ class SourceDownError(SourceUnreachableError):
 
 
 class SourceBusyError(SourceUnreachableError):
-    """The source is running, but has answered with a temporary error."""
+    """The source server is running, but answered with a temporary error such as "Too many
+    connections", so a retry may succeed.
+    """
 
 
 class SourceRefusedError(ServerRefusedError):
-    """The source answered with an error that an operator must deal with."""
+    """The source server answered with an error that retrying will not fix, such as a wrong password
+    or a missing privilege.
+    """
 
     problem = "source-error"
-    """The code under which the cluster's status reports this error as a health problem; see
+    """The problem code under which `kingbus status` reports this error; the codes are listed in
     `health.table`.
     """
 
@@ -94,4 +100,6 @@ class ReplicationImpossibleError(KingbusError):
 
 
 class MissingTransactionsError(ReplicationImpossibleError):
-    """The source or the relay lacks transactions that the other has."""
+    """Replication cannot continue, because the source no longer has transactions that the relay
+    needs, or lacks transactions that the relay has already received.
+    """

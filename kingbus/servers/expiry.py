@@ -1,5 +1,5 @@
-"""Pure functions that find how long a source keeps closed binlog files, by MySQL's or its
-provider's rules.
+"""Computes how long a source server keeps its binlog files, from MySQL's expiry variables or from
+the rules of Amazon RDS, Aurora and Azure. This module does no I/O.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -13,11 +13,13 @@ BINLOG_RETENTION_VARIABLES: Final = (
     "aurora_version",
     "basedir",
 )
-"""The server variables that the functions in this module read."""
+"""The server variables needed to compute the binlog retention: MySQL's expiry settings, and
+variables that identify RDS, Aurora and Azure.
+"""
 RDS_RETENTION_QUERY: Final = "CALL mysql.rds_show_configuration"
 NO_BINLOG_RETENTION: Final = -1
-"""The retention value for a server that deletes closed files at once. The value 0 means that files
-stay.
+"""The binlog retention value that means that the server deletes each binlog file as soon as it is
+closed. The value 0 cannot be used for this, because it means that files never expire.
 """
 
 _AURORA_RETENTION_SECONDS: Final = 86400

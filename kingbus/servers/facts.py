@@ -21,18 +21,18 @@ READ_ONLY_VARIABLES: Final = (
     "super_read_only",
     "read_only",
 )
-"""The read-only variables in the order in which they are switched off. The last one lets
-applications write.
+"""The variables that make a server read-only, in the order in which kingbus switches them off.
+`read_only` is last, so that applications can write only after the final step.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseServerFacts:
-    """The observed state of a database server at one moment.
+    """A snapshot of a MySQL or MariaDB server's GTID sets, settings and replication channels.
 
-    `uuid` is the server's identity, as `identity_of` gives it. `guards` holds the read-only
-    variables that are on, and `persisted` holds those that SET PERSIST will switch on after a
-    restart.
+    `uuid` is the `server_uuid`, or on MariaDB a substitute derived from the server id. `guards`
+    names the read-only variables (such as `super_read_only`) that are on, and `persisted` names
+    those that SET PERSIST will switch on after a restart.
     """
 
     address: str
@@ -44,14 +44,16 @@ class DatabaseServerFacts:
     persisted: frozenset[str] = frozenset()
     semi_sync: SemiSync | None = None
     persisted_semi_sync: frozenset[str] = frozenset()
-    """The semi-sync variables that are persisted on the server, among those that kingbus sets."""
+    """The names of the semi-sync variables that have been saved with SET PERSIST on this server,
+    limited to the variables that kingbus manages.
+    """
     configures_semi_sync: bool = False
-    """Whether the server's configuration file or command line is known to enable semi-sync.
-    Switching semi-sync off then survives a restart only with SET PERSIST.
+    """Whether the server's my.cnf or command line is known to enable semi-sync. If so, disabling
+    semi-sync lasts beyond a restart only with SET PERSIST.
     """
     links: tuple[ReplicaStatus, ...] = ()
-    """The status of the server's replication channels. The tuple is empty if the user lacks the
-    privilege to read the replica status, which every procedure requires.
+    """The server's replication channels, from SHOW REPLICA STATUS. The tuple is also empty if the
+    user may not run that statement; commands such as a promotion check that privilege first.
     """
     has_one_channel: bool = False
     """Whether the server is a MySQL 5.7 that keeps its replication state in files, and so has only
@@ -67,32 +69,42 @@ class DatabaseServerFacts:
     """The server's persisted `super_read_only`: ON, OFF, or "" if it is not persisted."""
     runs_events: bool = False
     filters: tuple[str, ...] = ()
-    """MariaDB's replication filters, which exist even without a channel."""
+    """MariaDB's global replication filters, such as `replicate_do_db`, as `name=value`. They can be
+    set even if the server has no replication channel.
+    """
     binlog_filters: Mapping[str, str] | None = None
-    """The filters of the server's binary log, or None if they were not read."""
+    """The server's `binlog_do_db` and `binlog_ignore_db` settings by name, or None if they were not
+    read.
+    """
     version: str = ""
     started: int = 0
     """The Unix time at which the server started, by its own clock. The value changes only with a
     restart.
     """
     purged: GtidSet = field(default_factory=GtidSet)
-    """The executed transactions that the binary log lacks, as after loading a dump. On MariaDB,
-    only the transactions that the server has never logged.
+    """The GTIDs that the server has executed but does not have in its binary log (`gtid_purged`).
+    On MariaDB, only transactions that were applied without ever being logged.
     """
     skips: tuple[str, ...] = ()
-    """The settings with which the server's applier skips errors or transactions."""
+    """The settings, as `name=value`, that make the server skip errors or transactions when it
+    replicates, such as `replica_skip_errors`.
+    """
     lax_flushing: tuple[str, ...] = ()
-    """The flush settings with which a crash can leave the tables inconsistent with the binary
-    log.
+    """The settings, such as `sync_binlog=0`, with which a crash can leave the server's tables
+    inconsistent with its binary log.
     """
     backup_lock: str = ""
-    """The backup lock or global read lock that a session holds, as far as the user can see."""
+    """The name of a backup lock that some session holds on the server, such as FLUSH TABLES WITH
+    READ LOCK, or "" if none was detected.
+    """
     loading: str = ""
-    """The session that is loading a dump, as far as the user can see."""
+    """A message if some session is importing a mysqldump file into the server, or "" if no import
+    was detected.
+    """
     is_applier_blocked: bool = False
     set_by_hand: frozenset[str] = frozenset()
-    """The variables among `READ_ONLY_VARIABLES` and semi-sync's `enabled` that are known to have
-    been set since the server started.
+    """The names of the read-only variables and the semi-sync `enabled` variable that are known to
+    have been changed with SET since the server started.
     """
     is_full: bool = False
     """Whether the server had reached `max_connections`, so that the session that read this state
@@ -105,8 +117,9 @@ class DatabaseServerFacts:
 
     @property
     def may_have_toggled_semi_sync(self) -> bool:
-        """Whether semi-sync may have been switched since the server started. MySQL 5.7 does not
-        show that.
+        """Whether somebody may have switched semi-sync on or off with SET since the server started.
+        This is always true on MySQL 5.7 with the plugin, because 5.7 does not show where a value
+        came from.
         """
         tells = self.dialect.is_mariadb or self.dialect.can_persist
         return self.semi_sync is not None and (
@@ -142,6 +155,8 @@ class DatabaseServerFacts:
 
     @classmethod
     def from_json(cls, data: Mapping[str, Any]) -> "DatabaseServerFacts":
-        """Read the result of `to_json`, ignoring unknown fields. Raises ValueError."""
+        """Rebuild a server's observed state from the JSON that `to_json` produced, ignoring unknown
+        fields. Raises ValueError if a value has the wrong type.
+        """
         facts: DatabaseServerFacts = json_form.dataclass_from_json(cls, data)
         return facts

@@ -1,6 +1,8 @@
-"""The queries for a server's foreign keys, and pure functions that parse their results.
+"""Queries that list a server's foreign keys from information_schema, and functions that parse the
+results.
 
-MariaDB shows a foreign key to an account that may only read the table, but hides the key's rules.
+If an account may only read a table, MariaDB shows the table's foreign keys but hides their ON
+UPDATE and ON DELETE rules.
 """
 
 from collections.abc import Iterable
@@ -27,11 +29,12 @@ HIDDEN_FOREIGN_KEY_RULE: Final = "(hidden from this user)"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ForeignKey:
-    """A foreign key, by which the child table's `columns` refer to the parent table's
-    `referenced_columns` columns.
+    """A foreign key from `columns` of the `child` table to `referenced_columns` of the `parent`
+    table.
 
-    Column names are in lower case, and the parent table need not exist. A rule is CASCADE, SET NULL
-    or HIDDEN, or "" if it changes no rows.
+    Column names are in lower case, and the parent table need not exist. `on_update` and `on_delete`
+    are an action such as CASCADE, "" for RESTRICT and NO ACTION, or `HIDDEN_FOREIGN_KEY_RULE` if
+    the user may not see the action.
     """
 
     name: str

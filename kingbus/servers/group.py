@@ -1,8 +1,9 @@
-"""Pure functions for sources that are members of a MySQL replication group.
+"""Supports source servers that are members of a MySQL Group Replication group. This module does no
+I/O.
 
-Every member has the whole log, so when one member is lost, the relay continues with the next. The
-member from which the relay replicates reports the group's membership, which is stored in the log
-with that source's settings for later leaders.
+Every member has all transactions, so if one member fails, the relay continues from another. The
+member list is read from the current source and stored in the Raft log, so that a later relay leader
+knows it too.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -14,8 +15,9 @@ from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 
 GROUP_MEMBERS_KEY: Final = "replication_group"
 GROUP_DISCOVERY_ADDRESS_KEY: Final = "replication_group_found_by"
-"""The key under which the relay stores the source address that was configured when it discovered
-the replication group. The group's members may know that server by another address.
+"""The key, among the source's stored variables, for the source address that was configured when the
+relay discovered the Group Replication group. It is kept because the group may list that server
+under another address.
 """
 OUTSIDE_GROUP_REASON: Final = "it takes writes outside of its replication group"
 PRIMARY: Final = "primary"
@@ -28,17 +30,19 @@ _FAILED_MEMBER_STATES: Final = frozenset({"ERROR", "UNREACHABLE"})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicationGroup:
-    """A replication group as one of its members sees it."""
+    """The members, roles and health of a MySQL Group Replication group, as reported by one
+    member.
+    """
 
     members: tuple[str, ...]
-    """The addresses of the members that are up."""
+    """The addresses of the Group Replication members that are ONLINE or RECOVERING."""
     problem: str = ""
-    """Why the queried member no longer receives the group's transactions, or "" if it takes
-    part.
+    """Why the queried server no longer receives its replication group's transactions, such as a
+    lost majority, or "" if the server is a working member.
     """
     is_stopped_and_read_only: bool = False
-    """Whether Group Replication is stopped on the member and the member is read-only. It will
-    either rejoin or is not a source.
+    """Whether Group Replication is not running on the server and the server is read-only. Such a
+    server is waiting to rejoin its group, or is no longer usable as a source.
     """
     is_writable_outside_group: bool = False
     """Whether Group Replication is configured but not running on a writable member. The other
@@ -105,16 +109,16 @@ def parse_replication_group(
 def reason_to_leave_member(
     group: ReplicationGroup | None, members: Sequence[str], *, is_present: bool = True
 ) -> str:
-    """Return why the relay should switch to another of the group's `members`, or "" to stay with
-    this member.
+    """Return why the relay should stop replicating from this Group Replication member and switch to
+    another of `members`, or "" if there is no reason.
 
-    `is_present` means that the relay last replicated from this member, and learned the member list
-    from it.
+    `is_present` means that this member is the relay's current source, and is therefore counted in
+    `members`.
     """
     if group is None:
         return ""
-    # Count the group's other members, because the relay may stay with the last remaining member
-    # even if it runs outside the group.
+    # Count the group's members other than the current source. If there are none, the relay stays
+    # with this server even if it has left Group Replication.
     others = len(members) - is_present
     if others > 0:
         if group.is_writable_outside_group:
@@ -133,10 +137,12 @@ def add_group_to_variables(
     *,
     found_by: str,
 ) -> dict[str, str]:
-    """Add the group's membership to a source's variables, for storing in the log.
+    """Return a copy of the source's server `variables` with the Group Replication member list
+    added, for storing in the Raft log.
 
-    `known` is the stored group, which is kept if the member has stopped or gives no group
-    information. `found_by` is the first candidate's address, which is recorded for a new group.
+    `known` is the member list stored earlier, which is kept if the server has stopped Group
+    Replication or does not show its group. `found_by` is the first configured source address, which
+    is recorded when a group is first discovered.
     """
     if group is None or group.is_stopped_and_read_only:
         kept = {GROUP_MEMBERS_KEY, GROUP_DISCOVERY_ADDRESS_KEY} & set(known)
@@ -182,5 +188,7 @@ def stored_replication_group(
 
 
 def candidate_source_addresses(config: SourceConfig, source: ReceiverSession | None) -> list[str]:
-    """List the stored candidates, followed by the other members of their replication group."""
+    """List the addresses from which the relay could replicate: the configured source addresses,
+    followed by the other known members of their Group Replication group.
+    """
     return list(dict.fromkeys([*config.addresses, *known_group_members(config, source)]))

@@ -49,8 +49,8 @@ def find_backup_lock(server: Client, dialect: Dialect) -> str:
 
 
 def is_applier_waiting_for_lock(server: Client, *, seconds: int = 2) -> bool:
-    """Return whether a replication thread is waiting for a lock and is at least `seconds`
-    behind.
+    """Return whether SHOW PROCESSLIST has a replication thread that is waiting for a table, commit
+    or backup lock, and whose Time column is at least `seconds`.
     """
     return any(
         row["User"] == "system user"

@@ -1,6 +1,7 @@
-"""Says which servers may get the operator's password: at which addresses, with which certificates.
+"""Defines which database servers may be sent the operator's MySQL password, by address and by TLS
+certificate.
 
-`Client` applies the policy to every login, before it sends the user's name or password.
+`Client` applies the policy to every login, before it sends the user name or password.
 """
 
 import ssl
@@ -29,8 +30,9 @@ class CertificateRefusedError(ServerRefusedError):
 
 
 class UnapprovedAddressError(ServerRefusedError):
-    """A guard (the automatic failover process) did not connect to an address, because no
-    administrator has approved it. It is therefore unknown whether a server runs there.
+    """The automatic failover process (`kingbus guard`) did not connect to a database server's
+    address, because no administrator has approved that address. The server's state is therefore
+    unknown.
     """
 
 

@@ -31,8 +31,8 @@ _DUMP_LOAD_SESSIONS_QUERY: Final = (
     "SELECT 1 FROM performance_schema.user_variables_by_thread AS own {}"
     " WHERE own.variable_name = 'OLD_UNIQUE_CHECKS' LIMIT 1"
 )
-"""The query that finds sessions which are loading a dump, by a user variable that mysqldump sets in
-its first lines.
+"""A query template that finds sessions which are importing a mysqldump file, recognized by the user
+variable @OLD_UNIQUE_CHECKS that such files set. `{}` takes an optional JOIN.
 """
 _UNIQUE_CHECKS_OFF_JOIN_SQL: Final = (
     "JOIN performance_schema.variables_by_thread AS now ON now.thread_id = own.thread_id"
@@ -65,9 +65,8 @@ def look(server: Server, *, is_brief: bool = False) -> DatabaseServerFacts:
     if server.known_grants is None and not is_brief:
         server.known_grants = server.grants()
     grants = server.known_grants or Grants()
-    # Keep only `tx_read_only` on MariaDB and only `transaction_read_only` on MySQL, because some
-    # versions have both names. kingbus uses this variable only on MariaDB to make a server
-    # read-only.
+    # Some server versions have both `tx_read_only` and its alias `transaction_read_only`. Keep only
+    # the first on MariaDB, where kingbus uses it to block writes, and only the second on MySQL.
     values.pop("transaction_read_only" if dialect.is_mariadb else "tx_read_only", None)
     # If the user lacks the privilege for SHOW REPLICA STATUS, skip that statement instead of
     # failing, so that the caller can later report all missing privileges in one error.
@@ -135,8 +134,8 @@ def look(server: Server, *, is_brief: bool = False) -> DatabaseServerFacts:
 
 
 def _is_loading_dump(server: Server) -> bool:
-    """Return whether a session is loading a dump. MariaDB does not show whether the load has
-    finished.
+    """Return whether some session on the server is importing a mysqldump file. MariaDB does not
+    show when the import has finished, so a recently active session counts there.
     """
     # First check only whether any session has set mysqldump's variable @OLD_UNIQUE_CHECKS. That
     # query is much cheaper than the joins below, which check whether the import is still running.

@@ -1,9 +1,9 @@
-"""Pure code that declares the privileges a procedure needs on a server, and checks a login's
-grants.
+"""Declares the MySQL privileges that kingbus's commands need on a database server, and checks them
+against SHOW GRANTS. This module does no I/O.
 
-Without some privileges a server hides rows and reports no error, so the privileges are checked
-beforehand. A procedure declares tuples of `PrivilegeNeed`. Tuples can be concatenated, and each
-privilege counts once.
+Privileges are checked in advance, because without some of them a server hides rows instead of
+reporting an error. Each command declares a tuple of `PrivilegeNeed`. Tuples can be concatenated,
+and duplicates count once.
 """
 
 import re
@@ -29,7 +29,9 @@ _GRANT_LINE_PATTERN: Final = re.compile(
 _PARTIALLY_REVOCABLE_PRIVILEGES: Final = frozenset(
     ("SELECT", "INSERT", "UPDATE", "DELETE", "EVENT", "TRIGGER", "CREATE TEMPORARY TABLES")
 )
-"""The privileges, among those that kingbus needs, that a partial revoke can take away."""
+"""The privileges that MySQL's partial revokes can withdraw for one schema despite a grant on `*.*`.
+Only privileges that kingbus needs are listed.
+"""
 _SYSTEM_SCHEMAS: Final = frozenset(("mysql", "information_schema", "performance_schema", "sys"))
 _MYSQL_PARTS_OF_SUPER: Final = frozenset(
     (
@@ -130,8 +132,8 @@ WORKER_STATUS_PRIVILEGES: Final[PrivilegeNeeds] = (
         on=Table("performance_schema", "replication_applier_status_by_worker"),
     ),
 )
-"""The privilege to read the errors of parallel replication workers. It is optional and never
-checked, because without it the replica status still has the error's number.
+"""The privilege to read the errors of parallel replication workers from performance_schema. It is
+optional and never checked, because SHOW REPLICA STATUS still gives the error's number.
 """
 REPLICATION_ADMIN_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
@@ -163,8 +165,8 @@ INSTALL_PLUGIN: Final[PrivilegeNeeds] = (
     # while the replica still has `read_only` on.
     PrivilegeNeed(purpose=_INSTALL_PLUGIN_PURPOSE, mysql=("CONNECTION_ADMIN",)),
 )
-"""The privileges that are needed on a candidate without the semi-sync plugin. MariaDB has it built
-in.
+"""The privileges that INSTALL PLUGIN needs, for promoting a MySQL replica that lacks the semi-sync
+plugin. MariaDB needs none, because semi-sync is built in.
 """
 
 
@@ -179,10 +181,11 @@ class Grants:
     account: str = ""
 
     def has_privilege(self, privilege: str, place: Table = GLOBAL_PRIVILEGE_LEVEL) -> bool:
-        """Return whether exactly this privilege, or ALL, is granted on the whole table, schema or
-        `*.*`.
+        """Return whether the account has `privilege` or ALL PRIVILEGES on all of `place`, which is
+        a table, a schema or `*.*`. Privileges implied by SUPER do not count.
 
-        A partial revoke removes a schema from the grant on `*.*`, but from no other grant.
+        A MySQL partial revoke excludes a schema from a grant on `*.*`, but does not affect other
+        grants.
         """
         granted, revoked = (
             self._levels_with_privilege("GRANT", privilege),
@@ -190,8 +193,8 @@ class Grants:
         )
         if place != GLOBAL_PRIVILEGE_LEVEL:
             is_revoked = Table(place.schema, "") in revoked
-        # For a privilege on `*.*`, ignore partial revokes on system schemas, because managed
-        # servers withhold those from everybody.
+        # When checking a privilege on `*.*`, ignore partial revokes on system schemas such as
+        # `mysql`, because cloud providers apply those to every account.
         else:
             schemas = {on.schema for on in revoked} - _SYSTEM_SCHEMAS
             is_revoked = privilege in _PARTIALLY_REVOCABLE_PRIVILEGES and bool(schemas)
@@ -252,10 +255,11 @@ class Grants:
         is_logged: bool = False,
         is_super_read_only: bool = False,
     ) -> list[str]:
-        """List the statements that grant the missing privileges, or nothing if none is missing.
+        """Build the GRANT statements that give this account the privileges in `needs` that it
+        lacks, or an empty list if none is missing.
 
-        Unless `is_logged` is set, the statements bypass the binary log and leave the server's GTID
-        set unchanged.
+        Unless `is_logged` is set, the statements are wrapped in `SET sql_log_bin = 0`, so that they
+        create no GTID.
         """
         lacked = self._missing_privileges(needs, dialect, tables)
         granted = _format_grants_by_level((name, place) for _, name, place in lacked)
@@ -291,8 +295,8 @@ ALL_PRIVILEGES_GRANTS: Final = Grants(lines=(f"GRANT {ALL_PRIVILEGES} ON *.* TO 
 def format_grant_clauses(
     needs: PrivilegeNeeds, dialect: Dialect, tables: Collection[Table] = ()
 ) -> list[str]:
-    """Format the needed privileges as the texts that stand between GRANT and TO, one per privilege
-    level.
+    """Format the needed privileges as clauses for GRANT statements, such as `SELECT, RELOAD ON
+    *.*`, with one clause for each table, schema or `*.*`.
     """
     return _format_grants_by_level(
         (name, place)
@@ -314,8 +318,9 @@ def _format_grants_by_level(privileges: Iterable[tuple[str, Table]]) -> list[str
 
 
 def _privilege_name_for_version(dialect: Dialect, name: str) -> str:
-    """Return a privilege's name on this release, which may be older, or "" if no privilege is
-    needed there.
+    """Translate a privilege name of the latest MySQL or MariaDB into its equivalent on the server's
+    version, such as SUPER on MySQL 5.7. Return "" if that version needs no privilege for the
+    operation.
     """
     if not dialect.is_mariadb:
         if dialect.version < _MYSQL_PRIVILEGE_SINCE_VERSION.get(name, ()):
@@ -339,8 +344,8 @@ def _privileges_implied_by_super(dialect: Dialect) -> frozenset[str]:
 
 
 def _grant_level_covers(on: Table, place: Table) -> bool:
-    """Return whether a grant on the table or schema `on` includes `place`. Only schema grants have
-    wildcards.
+    """Return whether a GRANT on the table or schema `on` covers the table or schema `place`. In a
+    grant on a whole schema, `%` and `_` in the name are wildcards.
     """
     if on.name or not place.schema:
         return on == place

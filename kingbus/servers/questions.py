@@ -56,8 +56,8 @@ from kingbus.state.identity import derive_galera_identity, derive_server_identit
 from kingbus.texts import quote_sql_string
 
 SPARE_WAIT_TIMEOUT_SECONDS: Final = 900
-"""The `wait_timeout` of the spare connection that each node keeps open to the source. The source
-closes the connection after this long without a ping, in case the node has vanished.
+"""The `wait_timeout` for the idle connection that each node keeps open to the source in case new
+logins fail. If the node vanishes, the source closes the connection after this long.
 """
 _SHORT_TIMEOUT_OPTIMIZER_HINT: Final = "/*+ MAX_EXECUTION_TIME(100) */ "
 _QUERY_TIMEOUT_ERROR_CODES: Final = frozenset((3024, 3547))
@@ -124,7 +124,9 @@ class SourceQueries(ServerQueries):
 
     @property
     def version(self) -> str:
-        """The server's version. The greeting may be a proxy's, with a version of its own."""
+        """The server's version from SELECT VERSION(). The version in the handshake is not used,
+        because a proxy may put its own version there.
+        """
         # Cache the version by hand, because in Python 3.11 all instances share the lock of a
         # `cached_property`. A frozen server would then block the connections to all other servers.
         self._version = self._version or self._query_single_value("SELECT VERSION()")
@@ -212,8 +214,9 @@ class SourceQueries(ServerQueries):
         )
 
     def _try_deactivate_roles(self) -> bool:
-        """Deactivate the session's roles. Return False, and keep them, if the account needs them to
-        replicate.
+        """Run SET ROLE NONE, because an active role lets a pending GRANT block this session's
+        statements. If the account needs its roles in order to replicate, activate them again and
+        return False.
         """
         version, roles = parse_server_version(self.version), "NONE"
         if version.is_mysql_at_least(8):
@@ -239,8 +242,8 @@ class SourceQueries(ServerQueries):
         """Return whether the server has more connections than `max_connections`, counting this
         connection.
 
-        A source that does not report these values counts as below the limit, and so does a relay,
-        whose limit is 0.
+        Return False if the server does not report these values, or reports a limit of 0 as another
+        kingbus relay does.
         """
         try:
             count = self.show_global_values("STATUS LIKE 'Threads_connected'").get(
@@ -252,9 +255,10 @@ class SourceQueries(ServerQueries):
         return count.isdecimal() and 0 < int(limit) < int(count)
 
     def extra_port(self) -> int:
-        """Ask a MariaDB with a thread pool for its `extra_port`; 0 for any other server.
+        """Return MariaDB's `extra_port`, through which the relay can bypass a full thread pool.
 
-        That port is of no use if the address leads through a proxy or a forwarded port.
+        Return 0 if the server has no thread pool, or if the relay connects to a port other than the
+        server's own, which suggests a proxy or port forwarding.
         """
         port = self._read_thread_pool_ports()
         return port[1] if port and port[0] == Address.parse(self._address).port else 0
@@ -289,12 +293,12 @@ class SourceQueries(ServerQueries):
         return found
 
     def kill_previous_dump(self, server_id: int) -> None:
-        """Kill this replica's previous semi-sync dump on MariaDB, and mark this session with a
-        named lock.
+        """On MariaDB, kill the binlog dump thread of the relay's previous connection, which is
+        found by the GET_LOCK lock that it holds. Then take that lock for this session.
 
-        MariaDB would end the old dump by itself. But if that dump's host has vanished, the server
-        then waits for the socket with its list of sessions locked, and accepts no login until TCP
-        gives up.
+        MariaDB would end the old thread by itself. But if the old connection's host has vanished,
+        the server waits for that socket with its session list locked, and accepts no login until
+        TCP times out.
         """
         lock = f"'kingbus_dump_{server_id}'"
         with _ignore_optional_sql_errors():
@@ -304,9 +308,8 @@ class SourceQueries(ServerQueries):
             self.rows(f"DO GET_LOCK({lock}, {_DUMP_LOCK_WAIT_SECONDS})")
 
     def server_uuid(self) -> str:
-        """Read the server's identity, in lower case.
-
-        This needs no privilege, and does not change the session.
+        """Return the server's `server_uuid` in lower case, or on MariaDB a substitute derived from
+        the server id. This needs no privilege, and does not change the session.
         """
         if self._flavor != MARIADB:
             return self._query_single_value("SELECT @@GLOBAL.SERVER_UUID", unknown="").lower()
@@ -334,16 +337,16 @@ class SourceQueries(ServerQueries):
         return ""
 
     def _read_global_variables(self, names: Sequence[str]) -> dict[str, str]:
-        """Read those of these global variables that the server has, in the format of SHOW
-        VARIABLES.
+        """Return the values of the global variables `names`, formatted as SHOW VARIABLES would show
+        them. Variables that the server lacks are left out.
         """
         if not self._is_spare:
             found = self.variables(names)
             self._shown |= found
             return found
-        # Select only the variables that SHOW VARIABLES has listed before, because SELECT fails for
-        # an unknown variable. The semi-sync variables are read separately, because their plugin may
-        # be installed or removed at any time.
+        # On a connection that must avoid SHOW VARIABLES, select only variables that an earlier SHOW
+        # VARIABLES listed, because SELECT fails for an unknown name. The semi-sync variables are
+        # read separately, because their plugin may be installed or removed at any time.
         known = [
             name
             for name in names
@@ -404,11 +407,12 @@ class SourceQueries(ServerQueries):
         return self.run_first_accepted_statement(*(f"SHOW {each} STATUS" for each in words))
 
     def _infer_replication_state(self, files: Sequence[str]) -> ReplicationState:
-        """Infer whether the server replicates, for a user without REPLICATION CLIENT.
+        """Guess whether the server is itself a replica, when the user may not run SHOW REPLICA
+        STATUS.
 
-        MariaDB has a status variable that counts its running channels. MySQL's SOURCE_POS_WAIT
-        needs no privilege, and returns NULL unless the applier runs and its source's files have the
-        given base name.
+        On MariaDB, the status variable `Slaves_running` is read. On MySQL, SOURCE_POS_WAIT is
+        called with the base names of the binlog `files`: it needs no privilege, and returns NULL
+        unless the applier is running with such a source.
         """
         if self._flavor == MARIADB:
             count = self.show_global_values("STATUS LIKE 'Slaves_running'").get(
@@ -437,7 +441,9 @@ class SourceQueries(ServerQueries):
         self.rows(f"SET @slave_uuid = '{replica_uuid}', @replica_uuid = '{replica_uuid}'")
 
     def query_source_settings(self) -> SourceSettings:
-        """Read the source's settings that can change while it is connected."""
+        """Read the source's settings that can change without a restart, such as `gtid_mode`, binlog
+        retention, group membership and whether semi-sync is enabled.
+        """
         variables = (
             *SOURCE_VARIABLES,
             "gtid_mode",
@@ -541,7 +547,9 @@ class SourceQueries(ServerQueries):
         return bool(set(executed.uuids()) - set(own.uuids()))
 
     def _add_mariadb_details(self, info: SourceInfo) -> SourceInfo:
-        """Add MariaDB's positions, and its state in a Galera cluster."""
+        """Return a copy of `info` with the details that only MariaDB has: its GTID sets and
+        positions, and its Galera cluster state.
+        """
         if self._query_single_value("SELECT @@GLOBAL.WSREP_ON", unknown="0") in {"1", "ON"}:
             uuid, problem = (
                 derive_galera_identity(info.server_id, info.host_port_and_datadir),
@@ -632,10 +640,11 @@ class SourceQueries(ServerQueries):
         return str(rows[0][0]), int(rows[0][1])
 
     def reaches_position(self, file: str, position: int) -> bool:
-        """Return whether the binary log reaches at least this file and position, or True if that is
-        unknown.
+        """Return whether the server has written its binary log at least up to `file` and
+        `position`, or True if that cannot be determined.
 
-        A user without REPLICATION CLIENT can only see which files exist.
+        Without the privilege REPLICATION CLIENT, only the file's existence is checked, not the
+        position.
         """
         try:
             return _binlog_includes_position(*self.newest_binlog_end(), file, position)
@@ -690,8 +699,8 @@ class SourceQueries(ServerQueries):
         return False
 
     def request_semi_sync(self) -> str:
-        """Request semi-sync, and return "source" or "master" after the plugin's name, or "" without
-        a plugin.
+        """Ask the source to use semi-sync replication on this connection. Return "source" or
+        "master", whichever word is in the installed plugin's name, or "" if there is no plugin.
         """
         # Try the variable names of both the new and the old semi-sync plugin, because each plugin
         # knows only its own.
@@ -713,8 +722,8 @@ class SourceQueries(ServerQueries):
 
 
 def _to_show_variables_format(selected: object, *, like: str) -> str:
-    """Convert a selected value to the format of SHOW, which has ON and OFF where SELECT has 1 and
-    0.
+    """Format a variable's value from `SELECT @@name` as SHOW VARIABLES would. If `like`, an earlier
+    shown value, is ON or OFF, then 1 and 0 become ON and OFF.
     """
     text = "" if selected is None else str(selected)[:VARIABLE_CHARS_MAX]
     return {"0": "OFF", "1": "ON"}.get(text, text) if like in {"ON", "OFF"} else text
@@ -731,9 +740,8 @@ def _binlog_includes_position(end_file: str, end: int, file: str, position: int)
 
 @contextmanager
 def _ignore_optional_sql_errors() -> Iterator[None]:
-    """Ignore the errors of an optional KILL, lock or role statement.
-
-    The session may be gone or another user's, and not every server has locks or roles.
+    """Ignore the SQL errors that KILL, GET_LOCK and CURRENT_ROLE() may cause: the session to kill
+    may be gone or belong to another user, and some servers support neither named locks nor roles.
     """
     try:
         yield

@@ -10,8 +10,8 @@ from kingbus.servers.errors import ServerRefusedError, SourceBusyError
 from kingbus.servers.semi_sync import SEMI_SYNC_PREFIX, SemiSync, parse_semi_sync_state
 
 VARIABLE_CHARS_MAX: Final = 1024
-"""The length limit for the value of a server variable, because a source's variables are part of
-every stored copy of the cluster's state.
+"""The value of a server variable is truncated to this many characters, because the source's
+variables are stored in every Raft snapshot.
 """
 LOG_REPLICA_UPDATES_NAMES: Final = ("log_replica_updates", "log_slave_updates")
 """The option that makes a replica log what it applies, by its current name and by its old name."""
@@ -19,7 +19,9 @@ _UPTIME_READ_ATTEMPTS: Final = 5
 
 
 class ServerQueries(ABC):
-    """Common queries to a server. All methods raise ServerLostError and ServerRefusedError."""
+    """A base class with blocking queries for a MySQL server's variables, semi-sync state and start
+    time. All methods raise ServerLostError and ServerRefusedError.
+    """
 
     @abstractmethod
     def rows(self, query: str) -> list[tuple[Any, ...]]: ...
@@ -39,12 +41,16 @@ class ServerQueries(ABC):
         return None
 
     def show_global_values(self, what: str) -> dict[str, str]:
-        """Run SHOW GLOBAL for variables or status values. The names are in lower case."""
+        """Run `SHOW GLOBAL <what>`, where `what` is for example `STATUS LIKE 'Uptime'`, and return
+        the values by lower-case name.
+        """
         rows = self.rows(f"SHOW GLOBAL {what}")
         return {str(name).lower(): str(value)[:VARIABLE_CHARS_MAX] for name, value in rows}
 
     def variables(self, names: Iterable[str]) -> dict[str, str]:
-        """Read those of these global variables that the server has."""
+        """Return the values of the global variables `names`, by lower-case name. Variables that the
+        server lacks are left out.
+        """
         listed = ", ".join(f"'{name}'" for name in names)
         return self.show_global_values(f"VARIABLES WHERE Variable_name IN ({listed})")
 

@@ -29,14 +29,14 @@ _TLS_COLUMNS: Final = {
     "TLS_VERSION": "Source_TLS_Version",
 }
 _IDLE_APPLIER_STATE_TEXT: Final = "has read all relay log"
-"""The state text of an idle applier. Servers give this state no number, so it is recognized by its
-text.
+"""The text in Replica_SQL_Running_State that shows that the replication SQL thread has applied
+everything it received. The state has no numeric code.
 """
 _ER_ACCESS_DENIED: Final = 1045
 _ER_SECURE_TRANSPORT_REQUIRED: Final = 3159
 _FATAL_DUMP_ERRORS: Final = frozenset((1236, 13114))
-"""The errors of a refused dump. MySQL 8 reports the source's error 1236 under a number of its
-own.
+"""The I/O thread's error codes for a source that refuses to send its binlog. MySQL 8 reports the
+source's error 1236 as 13114.
 """
 
 
@@ -86,11 +86,13 @@ class ReplicaStatus:
     `read_until` is the same for received events.
     """
     applied_until: tuple[str, int] = ("", 0)
-    """The applier's file and position in the relay log."""
+    """The file and position in the replica's relay log up to which the SQL thread has applied
+    events.
+    """
     receive_error: ThreadError = NO_THREAD_ERROR
     apply_error: ThreadError = NO_THREAD_ERROR
     state: str = ""
-    """The applier's state text, for display."""
+    """The replication SQL thread's state (Replica_SQL_Running_State), for display."""
     delay: int = 0
     seconds_behind: int = 0
     filters: Sequence[str] = ()

@@ -15,7 +15,9 @@ from kingbus.servers.privileges import Grants, PrivilegeNeed
 from kingbus.texts import quote_sql_string
 
 THREAD_POOL_BYPASS_OPTIONS: Final = {"extra_port": "3307", "extra_max_connections": "5"}
-"""The options that let the relay bypass MariaDB's thread pool."""
+"""The my.cnf options that give MariaDB a second port, on which the relay can log in while the
+thread pool is blocked.
+"""
 
 _LOCKED_ACCOUNT_PASSWORD: Final = "Unused-While-Locked-1"
 _CONNECTION_ADMIN: Final = PrivilegeNeed(
@@ -59,11 +61,12 @@ def is_grant_safe_for_replicas(dialect: Dialect) -> bool:
 
 
 def reserved_connection_grants(account: str, dialect: Dialect) -> list[str]:
-    """List the statements that let an account, written `user@host`, log in when the server has
-    reached `max_connections`.
+    """Build the statements that let `account` (`user@host`) log in when the server has reached
+    `max_connections`.
 
-    The statements are logged, so that a promoted replica has the privilege too. A GRANT would stop
-    a replica that lacks the account, so such a replica first gets a locked account of that name.
+    The statements replicate, so that a promoted replica has the privilege too. The GRANT would stop
+    replication on a replica that lacks the account, so where possible it is preceded by CREATE USER
+    IF NOT EXISTS for a locked account.
     """
     user, _, host = account.rpartition("@")
     name = f"{quote_sql_string(user)}@{quote_sql_string(host)}"
@@ -102,10 +105,11 @@ def max_connections_lockout_problem(
 
 
 def thread_pool_lockout_problem(address: str) -> Problem:
-    """Report a source with a thread pool that the relay cannot bypass.
+    """Build the warning for a MariaDB source that uses a thread pool but has no `extra_port` that
+    the relay can use.
 
-    Each waiting commit blocks a worker, and the pool adds only a few workers a second. The relay's
-    login then queues behind the applications for longer than it waits.
+    Each commit that waits for semi-sync blocks a pool thread, and the pool grows slowly. The
+    relay's login can then time out in the queue, so the commits are never acknowledged.
     """
     settings = " and ".join(
         f"`{name} = {value}`" for name, value in THREAD_POOL_BYPASS_OPTIONS.items()

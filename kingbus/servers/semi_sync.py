@@ -1,9 +1,8 @@
-"""Pure checks of the semi-sync guarantee: every commit that has returned to its client is in the
-relay.
+"""Checks whether a source's semi-sync settings guarantee that every commit reported to a client is
+stored in the relay. This module does no I/O.
 
 The guarantee holds only while the source waits for the relay's acknowledgement, and no other
-replica's acknowledgement would do instead. Any user may read the variables and status values that
-show this.
+replica's acknowledgement can replace it. The variables that show this need no privilege.
 """
 
 from collections.abc import Iterator, Mapping
@@ -19,8 +18,8 @@ TIMEOUT_MILLISECONDS_MAX: Final = 0xFFFF_FFFF
 SAFE_TIMEOUT_SECONDS_MIN: Final = 86400.0
 """The shortest semi-sync timeout that counts as safe.
 
-A source that was replaced while it hung must not time out and confirm commits before somebody has
-noticed it.
+If a hung source resumes after a failover, its commits must keep waiting until an operator notices.
+After a timeout it would report commits as successful that no other server has.
 """
 DEFAULT_TRACE_LEVEL: Final = "32"
 DISABLED_BY_OPERATOR_BIT: Final = 2
@@ -54,7 +53,9 @@ _VARIABLE_SUFFIXES_BY_SETTING: Final = {
     "wait_for_replica_count": ("wait_for_replica_count", "wait_for_slave_count"),
     "wait_no_replica": ("wait_no_replica", "wait_no_slave"),
 }
-"""For each setting, the suffix of its variable's name in the new and in the old terminology."""
+"""Maps each semi-sync setting to the suffixes of its variable name, first in MySQL's current terms
+(`replica`) and then in the old terms (`slave`).
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,22 +67,26 @@ class SemiSync:
     variables.
     """
     settings: Mapping[str, str]
-    """The values of the semi-sync variables that the server has, keyed as in
-    `_VARIABLE_SUFFIXES_BY_SETTING`.
+    """The values of the source's semi-sync variables, by short name such as `enabled`, `timeout` or
+    `wait_point`.
     """
     is_waiting: bool = True
-    """Whether the source waits for acknowledgements. It is false after a timeout, until a replica
-    has caught up.
+    """Whether the source currently waits for semi-sync acknowledgements. It is false after a
+    semi-sync timeout, until a replica has caught up.
     """
     clients: int = 0
     """The number of attached semi-sync replicas."""
     waiting: int = 0
-    """The number of commits that are waiting for an acknowledgement now."""
+    """The number of commits that are currently waiting for a semi-sync acknowledgement from a
+    replica.
+    """
     acknowledged: int = 0
-    """The number of commits that the source confirmed after an acknowledgement."""
+    """The number of commits that the source completed with a semi-sync acknowledgement (the status
+    variable `..._yes_tx`).
+    """
     unacknowledged: int = 0
-    """The number of commits that the source confirmed without an acknowledgement, since its start
-    or FLUSH STATUS.
+    """The number of commits that the source completed without a semi-sync acknowledgement (the
+    status variable `..._no_tx`), since its start or FLUSH STATUS.
     """
 
     @property
@@ -90,7 +95,9 @@ class SemiSync:
 
     @property
     def holds_commits(self) -> bool:
-        """Whether a commit that begins now returns only after an acknowledgement or the timeout."""
+        """Whether semi-sync is in effect, so that a new commit blocks until a replica acknowledges
+        it or the semi-sync timeout expires.
+        """
         waits_alone = self.settings.get("wait_no_replica") != "OFF"
         return (
             self.is_enabled
@@ -100,12 +107,16 @@ class SemiSync:
 
     @property
     def lacks_semi_sync_replicas(self) -> bool:
-        """Whether commits wait, and too few replicas are attached to release them."""
+        """Whether commits block because fewer semi-sync replicas are connected than the source
+        needs acknowledgements from.
+        """
         return self.holds_commits and self.clients < self.required_ack_count
 
     @property
     def required_ack_count(self) -> int:
-        """How many acknowledgements a commit waits for."""
+        """How many replicas must acknowledge a transaction before the source completes its
+        commit.
+        """
         return _parse_int_or_zero(self.settings.get("wait_for_replica_count", "")) or 1
 
     @property
@@ -116,20 +127,26 @@ class SemiSync:
         return _parse_int_or_zero(self.settings.get("timeout", "")) / 1000
 
     def variable_name_for(self, setting: str) -> str:
-        """Return the name of a setting's variable on this server."""
+        """Return this server's full variable name for a semi-sync setting, such as
+        `rpl_semi_sync_source_timeout` for `timeout`.
+        """
         names = _VARIABLE_SUFFIXES_BY_SETTING[setting]
         return f"{SEMI_SYNC_PREFIX}{self.word}_{names[0 if self.word == 'source' else -1]}"
 
     def wait_count_statement(self, count: int) -> str:
-        """Build the statement that makes each commit wait for `count` acknowledgements."""
+        """Build the SET statement that makes each commit wait for semi-sync acknowledgements from
+        `count` replicas.
+        """
         return _build_set_statement(self, "wait_for_replica_count", str(count))
 
     @property
     def trace_level_variable_name(self) -> str:
-        """The name of the semi-sync `trace_level` variable, which kingbus uses as a marker.
+        """The name of the semi-sync `trace_level` variable, which kingbus uses as a flag stored on
+        the server.
 
-        It is persisted with its default value to record that the server's configuration enables
-        semi-sync, because MySQL forgets where a value came from as soon as the value is set.
+        kingbus saves the variable's default value with SET PERSIST to remember that my.cnf enables
+        semi-sync, because MySQL stops showing a setting's origin once the setting is changed at
+        runtime.
         """
         return f"{SEMI_SYNC_PREFIX}{self.word}_trace_level"
 
@@ -151,8 +168,8 @@ def semi_sync_plugin_for_version(dialect: Dialect) -> SemiSync:
 def parse_semi_sync_state(
     variables: Mapping[str, str], status: Mapping[str, str]
 ) -> SemiSync | None:
-    """Parse semi-sync from variables and status values with lower-case names, or return None if
-    absent.
+    """Build a `SemiSync` from the results of SHOW VARIABLES and SHOW STATUS, keyed by lower-case
+    name. Return None if the semi-sync plugin is not installed.
     """
     for word in ("source", "master"):
         prefix = f"{SEMI_SYNC_PREFIX}{word}_"
@@ -177,8 +194,8 @@ def parse_semi_sync_state(
 def unsafe_commits_problem(
     address: str, semi_sync: SemiSync | None, *, others: int
 ) -> Problem | None:
-    """Return a problem if a commit that the source confirms now may be missing from the relay, or
-    else None.
+    """Return a health problem if the source may currently complete commits that the relay has not
+    acknowledged, for example because semi-sync is off. Otherwise return None.
 
     `others` is the number of the source's semi-sync replicas besides the relay.
     """
@@ -232,20 +249,20 @@ def unsafe_commits_problem(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnsafeSetting:
-    """A semi-sync setting that can lose confirmed commits later, although the source waits for the
-    relay now.
+    """A semi-sync setting, such as a short timeout, with which a later failure could lose committed
+    transactions, with its effect and its safe value.
     """
 
     setting: str
     display_value: str
     effect: str
     remedy: str
-    """The safe value for the setting."""
+    """The value to which the semi-sync variable should be set so that no commits can be lost."""
 
 
 def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[UnsafeSetting]:
-    """Yield the settings that may lose confirmed commits, for both `source check` and the
-    status.
+    """Yield each semi-sync setting (wait point, timeout, wait_no_replica) whose value could lose
+    committed transactions if the source fails.
     """
     settings = semi_sync.settings
     if (point := settings.get("wait_point", "AFTER_SYNC")) != "AFTER_SYNC":
@@ -278,8 +295,8 @@ def unsafe_settings(semi_sync: SemiSync, *, is_in_group: bool) -> Iterator[Unsaf
 
 
 def blocks_commits_at_least(settings: Mapping[str, str], seconds: float) -> bool:
-    """Return whether a source with these settings blocks commits for at least `seconds` while the
-    relay is away.
+    """Return whether a source with these semi-sync settings would block commits for at least
+    `seconds` if no semi-sync replica, not even the relay, were connected.
     """
     semi_sync = SemiSync(word="", settings=settings)
     return semi_sync.lacks_semi_sync_replicas and semi_sync.timeout_seconds >= seconds
@@ -288,8 +305,8 @@ def blocks_commits_at_least(settings: Mapping[str, str], seconds: float) -> bool
 def weak_settings_problem(
     address: str, semi_sync: SemiSync | None, *, is_in_group: bool
 ) -> Problem | None:
-    """Combine all unsafe semi-sync settings into one problem whose action corrects them, or return
-    None.
+    """Return one health problem that lists the source's semi-sync settings which could lose
+    committed transactions, with the command that corrects them. Return None if there are none.
     """
     if semi_sync is None or not semi_sync.is_enabled:
         return None

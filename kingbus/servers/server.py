@@ -1,4 +1,6 @@
-"""A connection to a database server with the operator's login."""
+"""A connection to a MySQL or MariaDB server that uses the operator's administrative account, for
+commands such as a promotion.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -23,7 +25,9 @@ _MYSQL_READ_ONLY_ORIGIN_QUERY: Final = (
     " WHERE variable_name IN ('read_only', 'super_read_only')"
 )
 NAMED_LOCK_TIMEOUT_SECONDS: Final = 15
-"""How long a named lock survives after its holder's host has vanished."""
+"""The `wait_timeout` of a session that holds a GET_LOCK lock, so that the server releases the lock
+this soon if the client's host vanishes.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +41,9 @@ class OperatorAccount:
     policy: LoginPolicy = PERMISSIVE_LOGIN_POLICY
 
     def command(self, name: str, *words: str) -> str:
-        """Format a `kingbus source` command line that logs in as this user."""
+        """Format the shell command `kingbus source <name> <words> --as USER`, with this account's
+        user name and TLS options, for use in advice to the operator.
+        """
         named = "".join(f" {quote_shell_word(word)}" for word in words)
         tls = "".join(
             f" {quote_shell_word(word)}" for word in self.policy.tls_command_line_options()
@@ -59,9 +65,10 @@ class OperatorAccount:
 
 
 class Server(Client, ServerQueries):
-    """A connection to a database server with the operator's login. It is not thread-safe.
+    """A blocking connection to a MySQL or MariaDB server, logged in with the operator's
+    administrative account. It is not thread-safe.
 
-    All methods block, and raise ServerLostError and ServerRefusedError.
+    All methods raise ServerLostError and ServerRefusedError.
     """
 
     known_grants: Grants | None = None
@@ -89,9 +96,11 @@ class Server(Client, ServerQueries):
                 raise
 
     def acquire_named_lock(self, lock: str, *, seconds: int = 0) -> bool:
-        """Take a named lock, waiting up to `seconds`, and return whether this session holds it.
+        """Take the MySQL named lock `lock` with GET_LOCK, waiting up to `seconds`, and return
+        whether this session holds the lock.
 
-        If the command is killed, the server releases the lock at once.
+        If the kingbus process is killed, the connection closes and the server releases the lock at
+        once.
         """
         name = quoted(lock)
         try:
@@ -116,8 +125,8 @@ class Server(Client, ServerQueries):
         self.known_grants = self.known_filters = None
 
     def has_reached_max_connections(self) -> bool:
-        """Return whether this session may be using the connection that is reserved for
-        administrators.
+        """Return whether Threads_connected has reached `max_connections`, in which case this
+        session may be occupying the one extra connection for administrators.
         """
         connected = int(self.rows("SHOW GLOBAL STATUS LIKE 'Threads_connected'")[0][1])
         return connected >= int(self.rows("SELECT @@GLOBAL.max_connections")[0][0])

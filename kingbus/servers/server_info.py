@@ -1,4 +1,6 @@
-"""What a source reports about itself to the relay's user, as plain values."""
+"""Dataclasses for the identity, settings and GTID sets that the relay reads from a source database
+server.
+"""
 
 import re
 from collections.abc import Mapping
@@ -19,9 +21,8 @@ equals the default of a replica's `replica_net_timeout`.
 
 GTID_MODE: Final = "gtid"
 POSITION_MODE: Final = "position"
-"""The replication mode in which the relay resumes by binlog file and position; in the other mode,
-`GTID_MODE`, it resumes by GTID set. See `mode_change` for changing the mode of a relay that already
-has files.
+"""The replication mode in which the relay resumes by binlog file and position. In the other mode,
+`GTID_MODE`, the relay resumes by GTID set.
 """
 
 EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
@@ -29,8 +30,10 @@ EXPIRY_VARIABLES: Final[tuple[str, ...]] = (
     "expire_logs_days",
     "binlog_expire_logs_auto_purge",
 )
-"""The variables that determine when a server purges its binary log. The seconds have precedence
-over the days. Since 8.0.29, neither applies while the last one is OFF."""
+"""The variables that determine when a server purges its binary log. `binlog_expire_logs_seconds`
+takes precedence over `expire_logs_days`, and since MySQL 8.0.29 neither applies while
+`binlog_expire_logs_auto_purge` is OFF.
+"""
 
 ReplicationState: TypeAlias = Literal["running", "stopped", "configured", "none", "unseen"]
 """Whether a server replicates from another server.
@@ -43,19 +46,23 @@ user may not see the replica status.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceSettings:
-    """The source's settings that can change while the relay is connected."""
+    """The source server's settings that can change without a restart, and that the relay therefore
+    polls during replication.
+    """
 
     gtid_mode: str
     variables: Mapping[str, str]
-    """The source's server variables that the relay shows to its own clients with the source's
-    values.
+    """Selected global variables of the source, by name. The relay reports the same values to
+    replicas that query these variables.
     """
     unlogged: str = ""
     """The name of the setting, `log_replica_updates` or `log_slave_updates`, if the source is
     itself a replica and does not log what it applies. Otherwise empty.
     """
     group: ReplicationGroup | None = None
-    """The source's replication group, if the user may see it."""
+    """The Group Replication group as the source reports it, or None on MariaDB or if the MySQL user
+    may not read the member table.
+    """
     binlog_retention_seconds: int = 0
     """For how many seconds the source keeps closed binlog files: 0 for forever or unknown, and -1
     for not at all.
@@ -67,8 +74,8 @@ class SourceSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceInfo:
-    """The identity, settings and GTID sets that a source reported on the connection that will carry
-    the dump.
+    """The identity, settings and GTID sets of a source server, as read just before the relay
+    requests its binlog on the same connection.
     """
 
     address: str
@@ -98,16 +105,20 @@ class SourceInfo:
     has_semi_sync: bool = False
     semi_sync: bool = True
     """Whether semi-sync is enabled on the source. This is also true if the source has no semi-sync
-    plugin. The fields from `variables` to here are copied from `SourceSettings`.
+    plugin.
     """
     position: MariadbGtidPosition = field(default_factory=lambda: MariadbGtidPosition({}))
-    """MariaDB's last GTID of each domain in `gtid_executed`, which need not be the highest."""
+    """For MariaDB, the most recently logged GTID of each replication domain, which need not have
+    the highest sequence number.
+    """
     is_galera: bool = False
     """Whether the source is a MariaDB Galera node. All nodes of such a cluster write under one
     server id.
     """
     galera_problem: str = ""
-    """Why this Galera node does not get its cluster's transactions now."""
+    """Why this Galera node is not receiving its cluster's transactions, such as being outside the
+    primary component, or "" if the node is healthy.
+    """
     group_name: str = ""
     """The uuid in the GTIDs of the server's replication group, if a group is configured."""
     host_port_and_datadir: str = ""
@@ -150,8 +161,8 @@ class SourcePoll:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpareAccount:
-    """The properties of the relay's account that decide whether each node can keep a spare
-    connection open to the source.
+    """The name, connection limit and role dependence of the relay's MySQL account. They decide
+    whether each relay node can keep an idle spare connection open to the source.
     """
 
     name: str
@@ -203,8 +214,8 @@ def expiry_variables_seconds(variables: Mapping[str, str]) -> int:
 
 
 def source_setting_warnings(info: SourceInfo | SourceSettings) -> tuple[str, ...]:
-    """Return warnings about settings that are allowed, but keep transactions from reaching the
-    relay.
+    """Return a warning if the source is itself a replica with `log_replica_updates=OFF`, because
+    the transactions that it applies then never reach the relay.
     """
     if not info.unlogged:
         return ()
@@ -216,10 +227,8 @@ def source_setting_warnings(info: SourceInfo | SourceSettings) -> tuple[str, ...
 
 
 def parse_gtid_owned(text: str) -> GtidSet:
-    """Parse `gtid_owned`, which has `#` and a thread id after each number.
-
-    Returns an empty set if the text cannot be parsed. A source that waits for the relay then seems
-    to lag.
+    """Parse MySQL's `gtid_owned` (the transactions being committed) into a GTID set, dropping the
+    `#thread_id` after each number. Return an empty set if the text cannot be parsed.
     """
     try:
         return GtidSet.parse(re.sub(r"#\d+", "", text))

@@ -67,8 +67,8 @@ def source_config_problem(config: SourceConfig) -> str:
 
 
 def configured_source_flavor(config: SourceConfig) -> str:
-    """Return the flavor that a configuration names or that its start set implies, or "" if neither
-    does.
+    """Return the source's flavor (`mysql` or `mariadb`) as configured, or as implied by the format
+    of the GTIDs in `start_from`. Return "" if neither tells.
     """
     if (
         config.flavor
@@ -100,8 +100,9 @@ def changes_replication_mode(state: RelayState, config: SourceConfig) -> bool:
 
 
 def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
-    """Return why the relay's existing binlog files cannot be continued in the configured
-    replication mode (GTID or position), or an empty string if they can. See `mode_change`.
+    """Return why the relay cannot switch between replication by GTID and by file position, as
+    `config` asks, given the binlog files that it already has. Return "" if the switch is possible
+    or the mode is unchanged.
     """
     if not changes_replication_mode(state, config):
         return ""
@@ -124,15 +125,17 @@ def mode_change_problem(state: RelayState, config: SourceConfig) -> str:
 
 
 def flavor_mismatch_problem(log_flavor: str, config: SourceConfig) -> str:
-    """Return an error message if the configured flavor differs from the log's flavor, or else
-    "".
+    """Return an error message if the configured source flavor (MySQL or MariaDB) differs from
+    `log_flavor`, the flavor of the relay's stored binlog files. Otherwise return "".
     """
     flavor = config.flavor or log_flavor
     return "" if log_flavor in {"", flavor} else flavor_mismatch_message(log_flavor, flavor)
 
 
 def flavor_mismatch_message(log_flavor: str, flavor: str) -> str:
-    """Format the error message for a source whose flavor differs from the log's flavor."""
+    """Format the error message for an attempt to replicate from MariaDB when the relay's stored
+    binlog files came from MySQL, or the reverse.
+    """
     return (
         f"this cluster relays a {log_flavor} source and cannot continue with a {flavor} source; "
         "the first source of a cluster determines its flavor"
@@ -140,7 +143,10 @@ def flavor_mismatch_message(log_flavor: str, flavor: str) -> str:
 
 
 def start_set(config: SourceConfig, info: SourceInfo) -> GtidSet:
-    """Return the transactions that an empty relay treats as executed and purged when it starts."""
+    """Return the GTIDs that a relay without binlog files skips when it first replicates, according
+    to the option `start_from`: the source's purged set for `earliest`, its executed set for `now`,
+    or the given set.
+    """
     if config.mode == POSITION_MODE:
         return GtidSet()
     if config.start_from in {"", _START_FROM_EARLIEST}:
@@ -151,7 +157,9 @@ def start_set(config: SourceConfig, info: SourceInfo) -> GtidSet:
 
 
 def starts_from_now(config: SourceConfig) -> bool:
-    """Return whether an empty relay starts after all transactions that the source has now."""
+    """Return whether the option `start_from` is `now`, so that a new relay skips the source's
+    existing transactions.
+    """
     return config.start_from == _START_FROM_NOW
 
 
@@ -163,12 +171,12 @@ class BinlogFileQueries(Protocol):
 
 
 async def choose_start_binlog_file(config: SourceConfig, source: BinlogFileQueries) -> str | None:
-    """Return the source's file at which an empty relay starts: a name, "" for the oldest, or None
-    to use GTIDs.
+    """Choose the source's binlog file at which a new relay starts to replicate. Return a file name,
+    "" for the oldest file, or None to start by GTID set.
 
-    Without GTIDs a relay always starts at the beginning of a file, so `now` means the file that is
-    being written. With GTIDs the relay starts by file name only to get the empty files of a new
-    source too.
+    Without GTIDs a relay always starts at the beginning of a file, so `now` means the file being
+    written. With GTIDs, "" is returned only if the oldest files are empty, because a start by GTID
+    set would skip them.
     """
     is_earliest = config.start_from in {"", _START_FROM_EARLIEST}
     if config.mode != POSITION_MODE:
@@ -198,11 +206,11 @@ def make_missing_file_fatal(error: SourceError) -> SourceError | MissingTransact
 def address_to_report_to_source(
     servers: Mapping[int, ServerConfig], member: int, *, hostname: str, source: str
 ) -> tuple[str, int]:
-    """Return the host and port that the relay reports to the source, like report_host and
-    report_port.
+    """Return the host and port that the relay reports when it registers as a replica of `source`,
+    like MySQL's `report_host` and `report_port`.
 
-    This member's listener is preferred over another member's. If no listener can be reached from
-    the source's host, the port is 0, which topology tools ignore.
+    This is an address on which the relay serves replicas, preferably that of the node `member`. If
+    the source's host cannot reach any such address, the port is 0, which topology tools ignore.
     """
     is_local = Address.parse(source).is_loopback
     for each in sorted(
@@ -220,23 +228,27 @@ def address_to_report_to_source(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionPlan:
-    """How the relay begins a new replication session: the epoch, which numbers each unbroken series
-    of binlog files from one source, and the GTID set to start from.
+    """The starting values for a new replication connection to the source: the GTID set to start
+    from, and `epoch`, a counter that increases whenever the source's binlog files do not continue
+    those stored so far.
     """
 
     epoch: int
     start_set: GtidSet
-    """The GTID set to start from. It is used only while the relay is empty."""
+    """The GTIDs that the relay skips when it first replicates from the source. This is ignored once
+    the relay has binlog files.
+    """
 
 
 def plan_replication_session(
     state: RelayState, config: SourceConfig, info: SourceInfo, *, new_epoch: bool
 ) -> SessionPlan:
-    """Plan a replication session with a server that has been accepted as the source.
+    """Choose the starting GTID set and the epoch number for a new replication connection to the
+    source.
 
-    A new epoch, which is an unbroken series of binlog files from one source, starts if the server's
-    UUID has changed, if the source shows a different file under a known name, and after an accepted
-    gap.
+    An epoch is an unbroken series of binlog files from one server. The number increases if the
+    server's UUID has changed, if `new_epoch` is set (the source reused a file name), or if an
+    operator has accepted the loss of some transactions.
     """
     goes_on = is_current_source(info, state.source) and not new_epoch and not state.accepted_gap
     return SessionPlan(

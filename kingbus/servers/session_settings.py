@@ -1,14 +1,13 @@
-"""Sets everything that kingbus relies on in a session of its own at a MySQL or MariaDB server.
+"""Sets the session variables that kingbus's own queries rely on, after each login at a MySQL or
+MariaDB server.
 
-A new session inherits the server's global variables, and then runs `init_connect` unless the user
-is an administrator. Both are chosen for applications, and can change or cut off our answers. None
-of the statements here needs a privilege, reads a table or waits for a lock.
+A new session inherits the global variables, and runs `init_connect` unless the user is an
+administrator. Both are tuned for applications, and could change or truncate query results. No
+statement here needs a privilege, reads a table or waits for a lock.
 
-Some settings are left alone on purpose:
-
-- A pass-through session belongs to its client, and must behave like a session at the source.
-- PyMySQL has sent `SET NAMES` already, after `init_connect`.
-- `sql_log_bin` and `binlog_format` need a privilege, so the procedures that write see to them.
+Sessions that forward a client's statements are left unchanged. The character set is not set here,
+because PyMySQL sends SET NAMES after `init_connect`. `sql_log_bin` and `binlog_format` need a
+privilege, so the commands that write set them.
 """
 
 from typing import Final

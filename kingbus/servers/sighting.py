@@ -1,7 +1,8 @@
-"""Reads the signs that a server's rows may not match its GTIDs, without changing the server.
+"""Reads the signs that a database server may lack rows although its GTID set is complete:
+replication filters, skipped errors, and a crash without durable flushing. The server is not
+changed.
 
-A replication filter, a skipped error and a crash without durable flushing all leave the GTID set
-complete. `state/suspects.py` decides what such an observation (a sighting) means, and records it.
+`state/suspects.py` evaluates and records these observations.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,8 +24,8 @@ _APPLIER_SKIP_VARIABLES: Final = {
     "replica_exec_mode": "slave_exec_mode",
     "sql_replica_skip_counter": "sql_slave_skip_counter",
 }
-"""The variables that make the applier skip errors or transactions, by new and old name. Some
-versions have both.
+"""The variables that make a replica skip errors or transactions, as a mapping from the current name
+to the old name. Some server versions have both names.
 """
 _NO_SKIP_VALUES: Final = frozenset(("", "OFF", "STRICT", "0"))
 _DURABLE_FLUSH_VALUES: Final = {"innodb_flush_log_at_trx_commit": {"1", "3"}, "sync_binlog": {"1"}}
@@ -40,7 +41,9 @@ ROW_LOSS_VARIABLES: Final = (
 )
 
 _EXAMINED_BINLOG_FILES_MAX: Final = 200
-"""How many binary log files are examined, from the newest back, to see how the server stopped."""
+"""The maximum number of a server's newest binlog files that are examined to find out whether the
+server crashed or was shut down cleanly.
+"""
 _EVENT_HEADER_BYTES: Final = 19
 _ROTATE_EVENT_BASE_BYTES: Final = _EVENT_HEADER_BYTES + 8
 """The size of a ROTATE event without the next file's name and without a checksum."""
@@ -60,7 +63,9 @@ def list_replication_filters(variables: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def list_applier_skip_settings(variables: Mapping[str, str]) -> tuple[str, ...]:
-    """List the settings with which the applier skips errors or transactions."""
+    """List, as `name=value`, the active settings that make a replica skip errors or transactions,
+    such as `replica_skip_errors`.
+    """
     names = (new if new in variables else old for new, old in _APPLIER_SKIP_VARIABLES.items())
     return tuple(
         f"{n}={variables[n]}" for n in names if variables.get(n, "") not in _NO_SKIP_VALUES
@@ -68,10 +73,11 @@ def list_applier_skip_settings(variables: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def list_non_durable_settings(variables: Mapping[str, str]) -> tuple[str, ...]:
-    """List the settings with which a crash can separate the tables from the binary log.
+    """List the settings, such as `sync_binlog=0`, with which a crash can leave the tables
+    inconsistent with the binary log.
 
-    A server without a binary log stores its GTIDs in the same transaction as the rows. It may lose
-    both in a crash, but then it asks for those transactions again.
+    The list is empty for a server without a binary log. Such a server stores GTIDs in the same
+    transaction as the rows, so after a crash it fetches lost transactions again.
     """
     if variables.get("log_bin") == "OFF":
         return ()
@@ -117,8 +123,9 @@ def _join_settings(settings: Iterable[str]) -> str:
 
 
 def read_row_loss_signs(reader: ServerQueries, address: str) -> RowLossSigns:
-    """Read a server's filters, skip and flush settings, and the replication channels that the
-    account may see.
+    """Read the settings through which a server could lack rows despite a complete GTID set:
+    replication filters, error skipping and non-durable flushing. Also read its start time and
+    replica status.
     """
     variables = reader.variables((*ROW_LOSS_VARIABLES, "server_uuid", "server_id"))
     is_mariadb = "server_uuid" not in variables
@@ -139,12 +146,11 @@ def read_row_loss_signs(reader: ServerQueries, address: str) -> RowLossSigns:
 def add_binlog_evidence(
     reader: ServerQueries, sighting: ServerObservation, *, since: str | None
 ) -> ServerObservation:
-    """Add the newest binlog file's name to an observation of a server, and optionally how the
-    server was shut down, so that a crash can be detected.
+    """Return the server observation `sighting` with the name of the server's newest binlog file
+    added, and with whether the server crashed or was shut down cleanly.
 
-    `since` is the file that the server was writing at the previous observation, "" if that is
-    unknown, or None if the shutdown does not matter. Anything that the account may not see is left
-    out.
+    `since` is the newest binlog file at the previous observation, "" if unknown, or None to skip
+    the check for a crash. Anything that the account may not see is left out.
     """
     files = reader.run_first_accepted_statement("SHOW BINARY LOGS")
     if not files:
@@ -156,16 +162,17 @@ def add_binlog_evidence(
 def _classify_past_shutdowns(
     reader: ServerQueries, files: Sequence[Mapping[str, Any]], since: str
 ) -> Shutdown | None:
-    """Find out how the server's earlier runs ended, or return None if that cannot be examined.
+    """Determine from the last event of each closed binlog file whether the server has crashed since
+    it wrote the file `since`. Return None if the files cannot be examined.
 
-    A running server ends a file with a ROTATE event, and an orderly shutdown ends it with a STOP
-    event. A file that ends with neither was open during a crash.
+    A running server ends a file with ROTATE, and a clean shutdown ends it with STOP. A file that
+    ends with neither was open during a crash.
     """
     variables = reader.variables(("binlog_checksum", "server_uuid"))
     checksum = 0 if variables.get("binlog_checksum") == "NONE" else _CHECKSUM_BYTES
     if not checksum and "server_uuid" not in variables:
-        # Do not examine a MariaDB without binlog checksums, because it would read each file from
-        # its start and block commits meanwhile.
+        # Skip the check for past crashes on a MariaDB without binlog checksums, because SHOW BINLOG
+        # EVENTS would read each file from its start and block commits meanwhile.
         return None
     names = [str(each["Log_name"]) for each in files]
     if _read_event_type_at(reader, names[-1], 4) is None:
@@ -184,8 +191,9 @@ def _classify_past_shutdowns(
         if _read_event_type_at(reader, names[index], rotation) == "Rotate":
             continue
         if _read_event_type_at(reader, names[index], end - _EVENT_HEADER_BYTES) != "Stop":
-            # Ignore a crash before the last orderly shutdown if there is no earlier observation
-            # (`since`), because that crash may be years old.
+            # This binlog file was open during a crash. Ignore the crash if the server was later
+            # shut down cleanly and kingbus has never observed the server before, because the crash
+            # may be years old.
             return "last-orderly" if has_stopped and not since else "crash"
         has_stopped = True
     if not has_stopped:
@@ -199,7 +207,9 @@ def _classify_past_shutdowns(
 
 
 def _read_event_type_at(reader: ServerQueries, file: str, position: int) -> str | None:
-    """Return the type of the event at a position; None if no event begins there."""
+    """Return the type of the binlog event at `position` of the server's `file`, using SHOW BINLOG
+    EVENTS. Return None if no event begins there.
+    """
     name = file.replace("'", "''")
     rows = reader.run_first_accepted_statement(
         f"SHOW BINLOG EVENTS IN '{name}' FROM {position} LIMIT 1"

@@ -23,8 +23,8 @@ forwarded query's result the relay holds in memory.
 """
 _SOCKET_RECV_BYTES: Final = 64 << 10
 _SEND_SECONDS_MAX: Final = 3600.0
-"""The timeout for sending a command. It is long because a source does not read while it works on an
-earlier statement.
+"""The timeout for sending a client's forwarded command to the source. It is long because the source
+does not read its socket while it executes an earlier statement.
 """
 
 
@@ -38,10 +38,11 @@ def set_short_keepalive(connection: socket.socket | trio.socket.SocketType) -> N
 
 
 class PassThroughConnection:
-    """A non-blocking connection to the source that carries one client's statements.
+    """A non-blocking connection over which the relay forwards one client's SQL statements to the
+    source server.
 
     One task may send while another receives, and both raise SourceUnreachableError. `seconds` is
-    the timeout for an answer that the relay reads itself.
+    the timeout for responses that the relay parses itself instead of forwarding them.
     """
 
     def __init__(self, connection: SourceConnection, *, seconds: float) -> None:
@@ -58,7 +59,9 @@ class PassThroughConnection:
         self.seconds = seconds
         self.opened_at = self._sent_at = trio.current_time()
         self.status = ServerStatus.AUTOCOMMIT
-        """The server's status flags in the last answer that the relay has read."""
+        """The MySQL status flags, such as AUTOCOMMIT and IN_TRANS, from the last response of the
+        source that the relay has parsed.
+        """
         set_short_keepalive(self._socket)
 
     @property
@@ -74,7 +77,9 @@ class PassThroughConnection:
         return SourceUnreachableError(f"{self.address}: connection lost ({reason})")
 
     async def send(self, command: bytes) -> None:
-        """Send the payload of a command."""
+        """Wrap `command` in MySQL packets and send them to the source. Raises
+        SourceUnreachableError.
+        """
         rest = memoryview(encode_payload(command, 0)[0])
         self._is_sending, self._sent_at = True, trio.current_time()
         with trio.move_on_after(_SEND_SECONDS_MAX):
@@ -125,8 +130,9 @@ class PassThroughConnection:
         return b"".join(pieces)
 
     async def ask(self, command: bytes | str) -> ResultSet | None:
-        """Send a command or a statement, and parse its small result. Raises the source's
-        MySQLError.
+        """Send an SQL statement or a raw protocol command to the source, and return the parsed
+        result set, if any. The whole result is held in memory. Raises MySQLError if the source
+        answers with an error.
         """
         return decode_text_result_set(
             await self.send_and_read_response(
@@ -135,8 +141,8 @@ class PassThroughConnection:
         )
 
     async def send_and_read_response(self, command: bytes) -> list[bytes]:
-        """Send a command, and return the payloads of its small answer. Raises the source's
-        MySQLError.
+        """Send a protocol command to the source, and return the payloads of all response packets,
+        which are held in memory. Raises MySQLError if the source answers with an error.
         """
         await self.send(command)
         return await self.read_response_payloads(prepares=command[0] == Command.STMT_PREPARE)
@@ -168,10 +174,10 @@ class PassThroughConnection:
         return SourceUnreachableError(f"{self.address}: no answer within {self.seconds:.0f} s")
 
     def close(self, *, is_idle: bool = True) -> None:
-        """Close the connection without waiting.
+        """Close the connection to the source without waiting.
 
-        COM_QUIT is sent only to an idle source, because a busy source would take unread data as a
-        sign that the client is alive.
+        COM_QUIT is sent only if no statement is running (`is_idle`). Otherwise the unread packet
+        would make the source believe that the client is still connected.
         """
         if is_idle and not self._is_sending:
             with suppress(OSError):

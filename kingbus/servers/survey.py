@@ -1,6 +1,5 @@
-"""The queries that check a source before it is stored, on a blocking connection.
-
-A value that the user may not read is None.
+"""Reads the settings, replicas and binlog filters of a server for `kingbus source check`, on a
+blocking connection. A value that the MySQL user may not read is None.
 """
 
 from collections.abc import Mapping, Sequence
@@ -74,7 +73,9 @@ def _replica_addresses_by_id(rows: Sequence[dict[str, Any]]) -> dict[int, str]:
 
 
 def binlog_filters(rows: Sequence[dict[str, Any]]) -> dict[str, str]:
-    """Extract the filters from the binary log's status, keyed by the option's name."""
+    """Extract the non-empty `binlog_do_db` and `binlog_ignore_db` values from the result of SHOW
+    BINARY LOG STATUS, keyed by option name.
+    """
     return {
         name.lower(): str(value)
         for row in rows

@@ -1,8 +1,8 @@
-"""Stores in the Raft log what must outlive the source and this leader: whether commits are safe,
-and INCIDENT events.
+"""Stores in the Raft log two facts that a later failover needs: whether every commit that the
+source has completed is in the relay, and whether the source has logged an INCIDENT event.
 
-The module `monitor.safety` decides what to store. Nothing is stored while a member runs a version
-without these records.
+The module `monitor.safety` decides what to store. Nothing is stored while some node runs a kingbus
+version without these records.
 """
 
 from collections.abc import Callable
@@ -45,8 +45,8 @@ class SafetyRecorder:
         self._clock = clock
         self._holds_since = trio.current_time() if is_on else None
         self._incident = ""
-        """The binlog INCIDENT event that this object stored last. An operator may have cleared it
-        from the Raft log since.
+        """The position of the last binlog INCIDENT event that this object wrote to the Raft log.
+        Remembering it avoids writing the incident again after an operator has cleared it.
         """
 
     async def record_latest_poll(self) -> None:
@@ -100,10 +100,11 @@ class SafetyRecorder:
 async def record_semi_sync_off_at_start(
     records: SourceRecords, config: SourceConfig, info: SourceInfo
 ) -> None:
-    """Record that commits are not safe if a session begins at a writable source without semi-sync.
+    """When replication starts from a writable source that should have semi-sync on but does not,
+    record in the Raft log that a failover could lose commits.
 
-    A restart may have switched semi-sync off, and the source may die before the first poll would
-    notice.
+    A restart may have switched semi-sync off, and the source could die before the first regular
+    poll notices.
     """
     is_on = info.has_semi_sync and info.semi_sync
     if not config.semi_sync or is_on or info.read_only or not records.can_record_promotions:

@@ -1,28 +1,26 @@
-"""The receiver: pulls from the source while this node leads.
+"""Replicates from the source while this node is the Raft leader, like MySQL's replication I/O
+thread, and reconnects after errors.
 
-It connects to the chosen source and retries. The steps of a session are in `sessions`; beside it
-`monitor` watches the servers, and `status` derives what operators see. A session also ends when
-this node stops leading, when the configuration or the choice changes, and when an operator stops
-the receiver.
+One connection is a session (see `sessions`). A session also ends when this node loses leadership,
+when the configuration or the selected source changes, and when an operator stops replication. The
+pause before the next session depends on the cause.
 
-After a session:
+After temporary trouble (network, shutdown, checksum) or a server that is not ready, the pause grows
+from 1 s to 10 s. An unreachable semi-sync source is tried every second, because its commits wait.
 
-* Temporary trouble (network, shutdown, checksum), or the decision to wait: retry after 1 s, later
-  up to 10 s. A semi-sync source that does not answer is tried every second, since its commits wait.
-* The decision to stop, and errors of the stream that an operator must deal with (1236, a lost tail,
-  an anonymous transaction): status `error`, with a retry every 30 s, since the cause may disappear
-  at the source. For `fatal` errors of the stream the delay doubles up to 10 min, because each retry
-  adds an entry to the log. A start by the operator retries at once.
-* The source's history differs from what was stored of it: that is proposed, so that every leader
-  knows it, and nothing is pulled from that server until an operator decides.
-* Another member of the source's group has the role that is followed: the next session is with it,
-  at once.
-* Semi-sync was installed at the source: the next session, at once, asks for it.
-* The reserve is full: a purge usually frees space at once, so for some seconds only reading stops.
-  Then the status is `error`, with a check every second.
+After an error that needs an operator (a rejected server, error 1236, lost events, a transaction
+without a GTID), the status is `error`. The retry comes after 30 s, since the cause may disappear,
+or at once if an operator starts replication. For fatal stream errors the pause doubles up to 10
+min, because each retry adds a Raft log entry. If the source's transactions have diverged from the
+relay's, that is recorded in the Raft log, and the server is not used until an operator decides.
 
-While the receiver is `held`, nothing is pulled. This is not in the log: after a change of leaders
-the next leader pulls as configured.
+There is no pause when switching to another Group Replication member, or after the semi-sync plugin
+was installed at the source.
+
+When the disk quota (`reserve-data-size`) is full, reading first pauses for some seconds, because a
+purge usually frees space. Then the status is `error`, with a check every second.
+
+`suspend_replication` is not recorded in the Raft log, so a new leader replicates as configured.
 """
 
 import contextlib
@@ -89,13 +87,16 @@ from kingbus.texts import add_channel_option
 
 _log = log.get_logger("receiver")
 
-# This is how often the receiver checks for changes that trigger no event.
+# This is how often the replication task checks for configuration changes that do not wake it
+# through an event.
 POLL_SECONDS: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReceiverTimings:
-    """The receiver's retry delays and time limits, in seconds. Tests set shorter values."""
+    """The retry delays and time limits, in seconds, for replication from the source. Tests set
+    shorter values.
+    """
 
     retry_delay_min_seconds: float = 1.0
     retry_delay_max_seconds: float = 10.0
@@ -103,8 +104,8 @@ class ReceiverTimings:
     fatal_retry_delay_max_seconds: float = 600.0
     disk_full_retry_seconds: float = 1.0
     disk_full_wait_seconds: float = 5.0
-    """How long a replication session pauses for free space while the relay's reserved disk space is
-    full, before it ends with an error.
+    """How long replication waits for free space while the relay's disk quota (`reserve-data-size`)
+    is full, before it disconnects with an error.
     """
     stable_session_seconds: float = 10.0
     """If a replication session has lasted this many seconds, the delay before reconnecting returns
@@ -118,8 +119,9 @@ class ReceiverTimings:
 
 
 class BinlogReceiver:
-    """Pulls one channel's binary log from the source while this node leads. Start `run` in the
-    member's nursery; it ends only with that nursery.
+    """Replicates one channel's binary log from the source into the Raft log while this node is the
+    leader, like MySQL's replication I/O thread. Start `run` as a background task; it ends only when
+    cancelled.
     """
 
     def __init__(
@@ -231,7 +233,9 @@ class BinlogReceiver:
     # lag.
 
     def status(self) -> ReceiverStatus:
-        """Return the receiver's current status, which is `stopped` on a node that does not lead."""
+        """Return the current status of replication from the source. The status is `stopped` on a
+        node that is not the Raft leader.
+        """
         config = self._relay.state.source_config
         around = StatusContext(
             now=self._clock(),
@@ -251,7 +255,9 @@ class BinlogReceiver:
         return self._monitor.get_address_monitor(address).other
 
     def get_session_state(self) -> SessionState:
-        """Return the state of the receiver's connection to the chosen source."""
+        """Return the state of the replication connection to the source, such as how long it has
+        been silent and how many connection attempts have failed.
+        """
         session, is_running = self._sessions.get_session_snapshot(), self._outcome.is_running
         dump = session.dump
         quiet = dump.seconds_since_idle_heartbeat if dump is not None and is_running else None
@@ -273,8 +279,9 @@ class BinlogReceiver:
         )
 
     def seconds_source_ran_unseen(self) -> float:
-        """Return how long the source may have been running since this node last received from
-        it.
+        """Return for how many seconds the source may have been running, and committing, since the
+        relay last heard from it. Time during which the source's port refused connections does not
+        count.
         """
         now, files = trio.current_time(), self._relay.state.files
         received_at = now - (self._clock() - (files[-1].last_received if files else 0))
@@ -299,14 +306,14 @@ class BinlogReceiver:
 
     @property
     def skipped_binlog_range(self) -> tuple[str, int, int] | None:
-        """The file, start and end position of the transactions that the source has left out after
-        the last event that it sent.
+        """The binlog range (file, start position, end position) that the source skipped after the
+        last event it sent, because the relay already has those GTIDs. None if nothing was skipped.
         """
         return self._sessions.skipped_binlog_range
 
     def seconds_behind(self) -> int | None:
-        """Return the age of the oldest transaction that the relay lacks, or None if the receiver is
-        not pulling.
+        """Return the relay's replication lag behind the source in seconds, or None if replication
+        is not running.
         """
         return seconds_behind(self._outcome, self._sessions.get_session_snapshot(), self._clock())
 
@@ -344,8 +351,8 @@ class BinlogReceiver:
 
     @contextlib.contextmanager
     def suspend_replication(self) -> Iterator[None]:
-        """Suspend pulling while this context is active. Use `wait_until_suspended` to wait until
-        the receiver has stopped.
+        """Suspend replication from the source while this context is active. Replication does not
+        stop at once; await `wait_until_suspended` for that.
         """
         self._holds += 1
         self._looking.cancel()
@@ -362,15 +369,16 @@ class BinlogReceiver:
         self._monitor.get_address_monitor(address).note_made_writable()
 
     def reconnect_if_source_was_down(self) -> None:
-        """Reconnect at once because the source's address answers again, and applications may be
-        waiting for the relay.
+        """If replication is waiting to retry an unreachable source, cut the wait short. Call this
+        when the source answers again, because its commits may be waiting for the relay's semi-sync
+        acknowledgement.
         """
         if self._unanswered:
             self._pausing.cancel()
 
     async def wait_until_suspended(self) -> None:
-        """Wait until the receiver, suspended by `suspend_replication`, has stopped proposing Raft
-        log entries. Earlier proposals may still be applied later.
+        """After `suspend_replication`, wait until no more binlog events from the source are being
+        proposed to the Raft log. Events proposed earlier may still be applied later.
         """
         await self._halted.wait()
 
@@ -386,7 +394,9 @@ class BinlogReceiver:
     # after errors.
 
     async def run(self) -> None:
-        """Pull from the source whenever this node leads and the receiver is started."""
+        """Replicate from the source whenever this node is the Raft leader and replication is
+        started. Runs until cancelled.
+        """
         async with trio.open_nursery() as self._sessions.handoff.nursery:
             while True:
                 term = await self._node.leadership.wait_ready()
@@ -399,8 +409,8 @@ class BinlogReceiver:
                 self._set_status("stopped")
 
     async def wait_for_handoff(self) -> None:
-        """Wait, after this node has lost leadership, until the source no longer needs the old
-        semi-sync connection.
+        """After this node has lost Raft leadership, wait until its old semi-sync connection to the
+        source is closed. That connection is kept open briefly while the new leader connects.
         """
         await self._sessions.handoff.wait_until_closed()
 
@@ -439,7 +449,9 @@ class BinlogReceiver:
                 await changed.wait()
 
     async def _watch_for_missing_heartbeats(self) -> None:
-        """Show a source without heartbeats as `connecting`, so that it does not seem up to date."""
+        """Set the replication status to `connecting` when the source stops sending heartbeats, so
+        that the relay does not appear up to date. Reconnect if only the binlog connection is dead.
+        """
         while True:
             left = self._timings.source_silence_seconds - self._sessions.silent_seconds
             await trio.sleep(max(left, POLL_SECONDS / 5))
@@ -476,8 +488,8 @@ class BinlogReceiver:
                 self._pulling.cancel()
 
     async def _replicate_from_chosen_sources(self, config: SourceConfig) -> None:
-        """Pull from the chosen source, and start again whenever the monitor chooses another
-        source.
+        """Replicate from the selected source server, and start over whenever the polling of the
+        servers selects a different source.
         """
         self._sessions.following.reset_retry_state()
         self.records.forget_differences()
@@ -487,8 +499,8 @@ class BinlogReceiver:
             self._monitor.discard_all_poll_results()
 
     async def _run_sessions_with_retries(self, config: SourceConfig) -> None:
-        """Run one session after another with the chosen source, pausing according to each session's
-        error.
+        """Connect to the source and replicate in an endless loop. After each failure, set the
+        status and wait for a delay that depends on the kind of error.
         """
         timings = self._timings
         backoff = Backoff(timings.retry_delay_min_seconds, timings.retry_delay_max_seconds)
@@ -558,16 +570,20 @@ class BinlogReceiver:
                 await trio.sleep(backoff.next_delay() * self._random.uniform(0.75, 1.25))
 
     async def _record_safety_after_error(self) -> None:
-        # Ignore a failure to store the record, because the next attempt stores it again.
+        # Ignore a failure to record in the Raft log that the source's commits are unprotected,
+        # because the next failed connection attempt records it again.
         with contextlib.suppress(KingbusError):
             await record_safety_after_error(self.records)
 
     async def _run_one_session(self, config: SourceConfig) -> KingbusError:
-        """Run one session, and return the error that ended or prevented it."""
+        """Connect to the source and replicate until an error occurs, and return that error instead
+        of raising it.
+        """
         self._has_run = False
         if self._is_full():
             return ReserveFullError(DISK_RESERVE_FULL_TEXT)
-        # Reset a `running` status that is left over from the last session.
+        # If the status is still `running` from the previous connection to the source, change it to
+        # `connecting`.
         if self._outcome.is_running:
             self._set_status("connecting")
         try:
@@ -577,8 +593,8 @@ class BinlogReceiver:
             if isinstance(error, ServerNotUsableError):
                 differs = error.decision.differs
             if differs is not None:
-                # Ignore a failure to record the divergence, because the next leader detects it
-                # again.
+                # Ignore a failure to record in the Raft log that the source's transactions have
+                # diverged, because the next leader detects that again.
                 with contextlib.suppress(KingbusError):
                     await self.records.record_divergence(differs)
             return error
@@ -643,7 +659,9 @@ class BinlogReceiver:
         return False
 
     def _mark_running(self) -> None:
-        """Mark the receiver as running, because events are arriving."""
+        """Set the replication status to `running` and reset the failure counters. This is called
+        whenever binlog events arrive from the source.
+        """
         if not self._outcome.is_running:
             self._has_run = True
             self._record_decision_code(SourceDecisionCode.SOURCE)
@@ -654,5 +672,7 @@ class BinlogReceiver:
             self._monitor.wake()
 
     async def query_server_info(self, config: SourceConfig, password: str) -> SourceInfo:
-        """Ask the chosen source about itself. Raises SourceCheckError."""
+        """Log in at the selected source with `config` and `password`, and return its identity,
+        settings and GTID sets. Raises SourceCheckError.
+        """
         return await self.candidates.query_server_info(config, password)

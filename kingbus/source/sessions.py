@@ -1,15 +1,12 @@
-"""The receiver's sessions with a source, one at a time.
+"""Runs the relay's replication connections (sessions) to the source, one at a time.
 
-The steps of a session:
+A session logs in, checks that the server is acceptable, and records it as the source. It then
+writes a `ReceiverSession` entry to the Raft log and waits until this node has applied it, which
+fixes the resume position. Only then does it request the binlog dump, and propose the arriving
+events to the Raft log, many batches at a time. Proposals are never forwarded to another leader.
 
-1. Connect to the chosen address, and ask until `decision` has decided on that connection's server.
-2. Store the choice, if that changes it.
-3. Propose a ReceiverSession and wait until *this node* has applied it. That fixes where to resume.
-4. Only then send the dump command.
-5. Propose the batches, with many proposals in flight. They are never forwarded to another leader.
-
-A session ends with the first proposal that is refused or lost, with the connection, or when the
-receiver cancels it.
+A session ends when a proposal is refused or lost, when the connection fails, or when it is
+cancelled.
 """
 
 import math
@@ -103,8 +100,8 @@ from kingbus.state.records import MIN_VERSION_FOR_RECEIVE_TIMES
 _log = log.get_logger("receiver")
 
 REGISTER_SECONDS_MAX: Final = 0.5
-"""The timeout for registering as a replica at the source, which a waiting commit can block. It
-applies only if an already logged-in spare connection is ready for the next attempt.
+"""The timeout for COM_REGISTER_SLAVE, which can hang behind a commit that waits for semi-sync. The
+timeout applies only if a spare, already logged-in connection is available for the retry.
 """
 
 
@@ -129,15 +126,18 @@ class RetryPlan:
     file under a name that the relay already stores.
     """
     resume_by_gtid_set: bool = False
-    """Whether to request the dump by GTID set, because the source no longer has the relay's last
-    file or cannot read further in it.
+    """Whether the next connection should request the binlog by GTID set instead of by file and
+    position, because the source no longer has the relay's last file or cannot read further in it.
     """
     unreadable_binlog_position: ReadableBinlogEnd | None = None
-    """The end of the relay's last complete transaction at the time when the source could not read
-    further in its binlog file.
+    """The binlog position that the relay had reached when the source last reported its binlog file
+    as unreadable. A second such error at the same position is passed on instead of being worked
+    around.
     """
     headerless_file_name: str = ""
-    """The name of the last binlog file whose header events the relay lacked."""
+    """The name of the binlog file in whose middle the source last began to send, so that the relay
+    lacked the file's header events.
+    """
     needs_file_header: bool = False
     """Whether the next binlog dump should fetch only the header events of the file
     `headerless_file_name`, because the previous dump began in the middle of that file.
@@ -176,8 +176,8 @@ class RetryPlan:
         return False
 
     def record_dump_accepted(self) -> None:
-        """Record that the source has accepted the dump, so that the next session may resume by file
-        and position again.
+        """Clear the request to resume by GTID set, now that the source is sending events, so that
+        the next connection may resume by file and position again.
         """
         self.resume_by_gtid_set = False
 
@@ -235,14 +235,18 @@ class ReplicationSessionRunner:
         self.handoff = SemiSyncHandoff()
         self.lapses = AsyncCommitTracker()
         self.proposed = 0
-        """The number of Raft proposals made by all finished sessions."""
+        """The total number of Raft log entries proposed by all finished replication connections. An
+        increase shows that the last connection made progress.
+        """
         self._facts = SessionSnapshot()
         """The values of the current replication session that rarely change, such as the source's
         address. The method `get_session_snapshot` adds the latest polls and the binlog dump's
         progress.
         """
         self._server: AddressMonitor | None = None
-        """The record of logins and polls for the address of the latest replication session."""
+        """The object that holds the login and poll results for the source address of the latest
+        replication connection.
+        """
         self._asked_at: float | None = None
         """The time since which the session has been waiting for the source to answer its login and
         first queries.
@@ -275,8 +279,8 @@ class ReplicationSessionRunner:
 
     @property
     def skipped_binlog_range(self) -> tuple[str, int, int] | None:
-        """The file, start and end position of the transactions that the source has left out after
-        the last event that it sent.
+        """The binlog range (file, start position, end position) that the source skipped after the
+        last event it sent, because the relay already has those GTIDs. None if nothing was skipped.
         """
         return None if self._pump is None else self._pump.stream.trailing_skipped_range
 
@@ -307,8 +311,8 @@ class ReplicationSessionRunner:
         )
 
     async def run(self, config: SourceConfig) -> None:
-        """Run one session with the chosen source. This method never returns normally, but raises
-        the error that ended the session.
+        """Connect to the selected source and replicate its binlog. This method never returns
+        normally, but raises the error that ended the connection.
         """
         address = self._records.choice(config).address
         if self.address != address:
@@ -380,8 +384,9 @@ class ReplicationSessionRunner:
     def _close_or_hand_off_connection(self, connection: SourceConnection) -> None:
         acknowledger = self._pump.acknowledger if self._pump is not None else None
         has_semi_sync = acknowledger is not None and acknowledger.has_semi_sync_headers
-        # Keep the connection open for the next leader only on MySQL, because MariaDB starts the
-        # next dump only after this one has ended.
+        # After a loss of Raft leadership, keep the semi-sync connection open until the new leader
+        # has connected, but only on MySQL. MariaDB starts the new binlog dump only after the old
+        # one has ended.
         is_mysql = self._relay.state.flavor != MARIADB
         if has_semi_sync and is_mysql and not self._node.leadership.is_ready:
             self.handoff.start_connection_handoff(connection)
@@ -389,8 +394,8 @@ class ReplicationSessionRunner:
             connection.close()
 
     def _will_resend_last_transaction(self) -> bool:
-        """Return whether a dump from the last source would begin by resending the last stored
-        transaction.
+        """Return whether the next binlog dump will start at the relay's last stored transaction, so
+        that the source sends it again and the two copies can be compared.
         """
         state = self._relay.state
         if state.accepted_gap or self.retry.new_epoch or self.retry.resume_by_gtid_set:
@@ -400,8 +405,8 @@ class ReplicationSessionRunner:
     async def _register_and_record_source(
         self, config: SourceConfig, connection: SourceConnection, examined: ServerExamination
     ) -> None:
-        """Register at the server as a replica, and store the choice of this server as the
-        source.
+        """Register as a replica at the examined server (COM_REGISTER_SLAVE), and record in the Raft
+        log that this server is the source.
         """
         info, identity = examined.report.info, self._identity
         assert info is not None
@@ -440,10 +445,11 @@ class ReplicationSessionRunner:
         examined: ServerExamination,
         context: SourceDecisionContext,
     ) -> None:
-        """Decide again whether to replicate from the server, if the relay has gained transactions
-        since the first decision.
+        """Before requesting the binlog, check again that the server has all of the relay's
+        transactions, and raise ServerNotUsableError if it is no longer acceptable.
 
-        That happens when Raft log entries of an earlier session are applied in between.
+        The relay may have gained transactions since the first check, when Raft log entries from an
+        earlier connection were applied.
         """
         if (
             examined.relay_source_state.is_empty
@@ -460,8 +466,8 @@ class ReplicationSessionRunner:
             raise ServerNotUsableError(decision)
 
     async def _begin_session(self, config: SourceConfig, info: SourceInfo) -> int:
-        """Propose a new session to the Raft log, and return its number after this node has applied
-        it.
+        """Write a Raft log entry that announces a new replication connection to the source, and
+        return the connection's session number once this node has applied the entry.
         """
         needed = version_needed(Command(receiver_session=ReceiverSession(flavor=MARIADB)))
         if not config.flavor and info.flavor == MARIADB and self._lowest_version() < needed:
@@ -624,8 +630,8 @@ class ReplicationSessionRunner:
             raise DifferentFileError(str(error)) from error
         except (BrokenFileError, TruncatedTransactionError) as error:
             reached = self._relay.state.visible
-            # A dump by position never gets past the point at which the source crashed, so retry by
-            # GTID set.
+            # The source's binlog file is damaged, probably by a crash. A dump by file position
+            # would fail at the same point again, so resume by GTID set if GTIDs are in use.
             self.retry.resume_by_gtid_set = point.gtid_mode
             if not point.gtid_mode or reached == self.retry.unreadable_binlog_position:
                 raise
@@ -648,7 +654,9 @@ class ReplicationSessionRunner:
     async def _open_second_connection(
         self, config: SourceConfig, info: SourceInfo
     ) -> SourceConnection:
-        """Open another connection to the server of the current session."""
+        """Open a second connection, for polling, to the same server from which the relay is
+        replicating.
+        """
         return (
             await self._inquiry.reach(
                 SourceLoginParameters(config=config, address=info.address), info
@@ -658,8 +666,8 @@ class ReplicationSessionRunner:
     async def _handle_poll(
         self, config: SourceConfig, info: SourceInfo, keeper: SafetyRecorder, pulse: SourcePoll
     ) -> None:
-        """Process a poll of the source: count unacknowledged commits, and store in the log what a
-        failover needs to know.
+        """Process one poll of the source's semi-sync state: count the commits made without an
+        acknowledgement, and record in the Raft log whether a failover could lose commits.
         """
         if pulse.semi_sync is not None:
             self._record_semi_sync_state(is_on=pulse.semi_sync.is_enabled)
@@ -697,7 +705,9 @@ class ReplicationSessionRunner:
             self._pump.acknowledger.is_on = is_on
 
     def _record_source_settings(self, reported: SourceInfo | SourceSettings) -> None:
-        """Remember the source's current settings and log new warnings."""
+        """Store the source's latest `max_binlog_size`, semi-sync state and binlog retention, and
+        log any new warning about its settings.
+        """
         self._inquiry.remember_max_binlog_size(reported.variables)
         self._record_semi_sync_state(is_on=reported.semi_sync)
         warnings = source_setting_warnings(reported)

@@ -1,11 +1,12 @@
-"""Spare connections at a semi-sync source, so that acknowledging never needs a new login.
+"""Keeps idle, logged-in connections to a semi-sync source on every voting node, so that a new Raft
+leader can resume replication without logging in.
 
-A CREATE USER or GRANT that waits for the relay holds the lock that all logins need, so no privilege
-lets a new leader in. Every voter therefore logs in beforehand. The spare connections also serve at
-a full source whose reserved connection is taken, or which the relay's account may not use. They
-never keep the reserved connection themselves; see `SourceExaminer.connect`.
+A CREATE USER or GRANT that waits for the relay's acknowledgement holds a lock that blocks all
+logins, whatever their privileges. The spare connections also help when the source has reached
+`max_connections`; they never occupy its extra slot for administrators.
 
-A session still tries a new login first, since only that shows where the address leads now.
+Replication still tries a new login first, because only that shows which server the address leads to
+now.
 """
 
 import math
@@ -42,13 +43,13 @@ SPARE_CONNECTIONS_PER_VOTER: Final = 2
 for the binlog dump, and one to compare the last transaction first.
 """
 CONNECTIONS_NEEDED_BY_LEADER: Final = 3
-"""The number of connections that the leader needs at the source: for the dump, for
-`SourceSettingsWatcher`, and for the monitor's polls.
+"""The number of connections that the Raft leader needs at the source: one for the binlog stream,
+one for polling the source's settings, and one for periodic test logins.
 """
 PING_INTERVAL_SECONDS: Final = 1.0
 PING_TIMEOUT_SECONDS: Final = 3.0
-"""A spare connection that has not answered a ping for this long does not count as ready, and is
-replaced if possible.
+"""An idle spare connection to the source that has not answered its health check for this long
+counts as unusable, and is replaced if possible.
 """
 RECONNECT_PAUSE_SECONDS: Final = 1.0
 REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
@@ -61,9 +62,10 @@ A shorter lack is normal after a start, or a change of leader or source.
 
 
 def count_allowed_spare_connections(connections_max: int, voters: int) -> int:
-    """Return how many spare connections each voter may keep without locking the leader out.
+    """Return how many idle spare connections each of the `voters` nodes may keep open at the
+    source, while leaving enough for the leader's replication.
 
-    `connections_max` is the account's connection limit, where 0 means no limit.
+    `connections_max` is the MySQL account's connection limit, where 0 means no limit.
     """
     if not connections_max:
         return SPARE_CONNECTIONS_PER_VOTER
@@ -82,7 +84,9 @@ class _SpareConnection:
     account: SpareAccount
     process: ServerProcess
     ping_sent_at: float | None = None
-    """The time at which the unanswered ping was sent, or None if no ping is pending."""
+    """The time at which the pending health-check query was sent on this idle connection, or None if
+    no query is pending.
+    """
 
     @property
     def is_silent(self) -> bool:
@@ -93,7 +97,9 @@ class _SpareConnection:
 
 
 class SpareConnections:
-    """This node's spare connections to the source of one channel. `run` it on every node."""
+    """Keeps this node's idle, logged-in connections to a semi-sync source, so that the node can
+    take over replication even if the source accepts no new logins. Every node must call `run`.
+    """
 
     def __init__(
         self,
@@ -115,13 +121,17 @@ class SpareConnections:
         self._answered_at = self._lost_at = -math.inf
         self._is_read_only = False
         self.process: ServerProcess | None = None
-        """The identity and start time of the server that last answered a ping."""
+        """The identity and start time of the source server that last answered a health check on a
+        spare connection.
+        """
         self._complete_at = math.inf
         self._failure: KingbusError | None = None
 
     @property
     def is_ready(self) -> bool:
-        """Whether this node could begin a dump without logging in."""
+        """Whether this node has a working spare connection, and so could start replicating from the
+        source without a new login.
+        """
         return self.responsive_connection_count > 0
 
     @property
@@ -131,15 +141,15 @@ class SpareConnections:
 
     @property
     def can_be_blocked(self) -> bool:
-        """Whether a waiting commit could block the spare connections, which is so if the account's
-        privilege comes from a role.
+        """Whether a GRANT or DROP USER that waits for semi-sync could block queries on the spare
+        connections. That is so if the MySQL account gets its replication privilege through a role.
         """
         return bool(self._find_role_dependent_account())
 
     @property
     def were_closed_by_source(self) -> bool:
-        """Whether the source has recently closed all spare connections. Waiting commits never cause
-        that.
+        """Whether all of this node's idle connections to the source were lost within the last
+        `RECENT_DISCONNECT_SECONDS`. Commits that merely wait for semi-sync never cause that.
         """
         return not self._held and trio.current_time() < self._lost_at + RECENT_DISCONNECT_SECONDS
 
@@ -147,10 +157,8 @@ class SpareConnections:
         return bool(self._held) and self._kept_for == self._connection_settings_key()
 
     async def is_read_only(self) -> bool | None:
-        """Ping the source and return whether it is read-only, or None if there is no spare
-        connection.
-
-        The caller must limit the wait.
+        """Query `read_only` at the source over an idle spare connection, and return it, or None if
+        there is no spare connection. The caller must limit the wait.
         """
         asked_at = trio.current_time()
         self._ping_wanted.notify()
@@ -161,10 +169,10 @@ class SpareConnections:
         return None
 
     async def take_spare_connection(self) -> SourceConnection | None:
-        """Hand over a spare connection to the chosen source, or return None if there is none. The
-        caller must close the connection.
+        """Remove an idle, logged-in connection to the source from the pool and return it, or return
+        None if the pool is empty. The caller must close the connection.
 
-        This method waits while all connections have a ping outstanding.
+        This method waits while every connection is busy with a health check.
         """
         while self._has_connections_to_source():
             if idle := next((each for each in self._held if each.ping_sent_at is None), None):
@@ -180,8 +188,9 @@ class SpareConnections:
         self._changed.notify()
 
     def problems(self, channel: str) -> Iterator[Problem]:
-        """Yield the reason, if any, why this node might be unable to take over as leader while
-        commits wait at the source.
+        """Yield a health problem if this node, on becoming the Raft leader, might be unable to
+        connect to the source while commits there wait for semi-sync, for example because it lacks
+        spare connections.
         """
         failure = self._failure
         if self._kept_for is None:
@@ -211,8 +220,9 @@ class SpareConnections:
         )
 
     def _connection_settings_key(self) -> tuple[object, ...] | None:
-        """Return the settings for which the spare connections are valid, or None if no spares are
-        needed. A change of password does not invalidate them.
+        """Return the source's address and UUID, the user and the TLS options, so that the spare
+        connections can be reopened when any of these changes. Return None if no spare connections
+        are needed, as without semi-sync.
         """
         config = self._relay.state.source_config
         # Keep spare connections open even while replication is stopped. Commits waiting for
@@ -231,11 +241,12 @@ class SpareConnections:
         has_caught_up: Callable[[], bool],
         changed: Callable[[], trio.Event],
     ) -> None:
-        """Keep the spare connections open. Never returns.
+        """Keep this node's spare connections to the source open until cancelled.
 
-        `voters` returns the number of voters, or 0 if this node is not one. A node that replays its
-        log sees former sources and passwords, so it logs in only once it `has_caught_up`. `changed`
-        returns an event for the next change of the configuration.
+        `voters` returns the number of Raft voters, or 0 if this node is not a voter. No login is
+        made until `has_caught_up` is true, because a node that is replaying its Raft log sees
+        outdated sources and passwords. `changed` returns an event that is set at the next
+        configuration change.
         """
 
         def target() -> tuple[object, ...] | None:
@@ -337,10 +348,11 @@ class SpareConnections:
         return _SpareConnection(connection, trio.CancelScope(), account, process)
 
     async def _keep_connection_alive(self, held: _SpareConnection) -> None:
-        """Ping a spare connection until it is taken, replaced or lost.
+        """Query the source every second over an idle spare connection, until the connection is
+        taken for replication, replaced or lost.
 
-        A silent connection is kept, because once the network is back, it may be the only way to
-        reach the source.
+        A connection that does not answer is kept, because once the network is back, it may be the
+        only way to reach a source that blocks logins.
         """
         try:
             with held.ping_cancel_scope:

@@ -1,4 +1,6 @@
-"""Derives the receiver's status from the outcome of its last attempt and its session. Pure."""
+"""Computes the status of the relay's replication from its source, from the last connection attempt
+and the current connection. This module does no I/O.
+"""
 
 import math
 from collections.abc import Iterator, Sequence
@@ -27,31 +29,36 @@ from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, get_
 from kingbus.texts import add_channel_option, quote_shell_word
 
 RECENT_HEARTBEAT_SECONDS: Final = 2.0
-"""How long a heartbeat counts as recent. An idle source sends a heartbeat every second."""
+"""For how long after a replication heartbeat the relay assumes that it has everything from the
+source. An idle source sends a heartbeat every second.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReceiverStatus:
-    """The receiver's status, for `/binlog/syncer/status`.
+    """The status of the relay's replication from its source, as the admin API route
+    `/binlog/syncer/status` reports it.
 
-    `address` is the chosen source's address, and `decision_code` and `hint` come from the last
-    decision about that source. While the status is `running`, `error` names settings that keep
-    transactions from reaching the relay.
+    `decision_code` and `hint` say why the source at `address` was last accepted or rejected. While
+    the status is `running`, `error` names source settings that keep transactions from reaching the
+    relay.
 
-    `commits_are_safe` is None without semi-sync, and while the answer is unknown.
-    `semi_sync_active` says whether the source waits for acknowledgements. `acknowledged_position`
-    is the last acknowledged file and position of this session, empty if there is none.
+    `commits_are_safe` says whether semi-sync guarantees that every completed commit is in the
+    relay; it is None without semi-sync or while unknown. `semi_sync_active` says whether the source
+    waits for acknowledgements, and `acknowledged_position` is the last acknowledged file and
+    position, or empty.
 
-    The relay has everything that the source committed up to `received_until_source_time` by the
-    source's clock; None if unknown. That clock was `clock_difference` seconds ahead when the
-    session began. The source keeps closed files for `source_keeps_seconds`; 0 means forever or
-    unknown.
+    The relay has everything that the source committed up to `received_until_source_time` (by the
+    source's clock; None if unknown). That clock was `clock_difference` seconds ahead when the relay
+    connected. The source keeps binlog files for `source_keeps_seconds`; 0 means forever or unknown.
     """
 
     status: str
     error: str = ""
     error_code: str = ""
-    """The problem code for `error`, as listed in `health.table`."""
+    """The code under which `kingbus status` reports the replication `error`; the codes are listed
+    in `health.table`.
+    """
     address: str = ""
     seconds_behind_source: int | None = None
     semi_sync_active: bool = False
@@ -73,7 +80,7 @@ class ReceiverStatus:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicationAttemptResult:
-    """The result of the receiver's last attempt to pull from the source."""
+    """The status and error of the relay's latest attempt to replicate from the source."""
 
     status: str = "stopped"
     error: str = ""
@@ -98,8 +105,8 @@ class ReplicationAttemptResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AcknowledgedPosition:
-    """The last file and position that the relay has acknowledged. `source_waits_for_acks` says
-    whether the source waits for acknowledgements.
+    """The binlog file and position of the relay's last semi-sync acknowledgement, and whether the
+    source's commits wait for such acknowledgements.
     """
 
     source_waits_for_acks: bool
@@ -109,7 +116,9 @@ class AcknowledgedPosition:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DumpProgress:
-    """The progress of a dump at one moment."""
+    """A snapshot of how far the relay has read the source's binlog stream, and whether it is caught
+    up.
+    """
 
     seconds_since_idle_heartbeat: float | None = None
     """The seconds since the source last signalled that it had nothing more to send, or None if it
@@ -120,13 +129,15 @@ class DumpProgress:
     acknowledged_position: AcknowledgedPosition | None = None
     """The last acknowledged position, or None without semi-sync."""
     incident: str = ""
-    """The position of the last INCIDENT event in this dump, or ""."""
+    """The binlog position of the last INCIDENT event (a change that the source could not log)
+    received on this connection, or "".
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionSnapshot:
-    """A snapshot of the receiver's current session. Between sessions, it holds what remains of the
-    last session.
+    """A snapshot of the relay's current replication connection to the source. While the relay is
+    disconnected, it keeps the last connection's address and settings.
     """
 
     address: str = ""
@@ -151,8 +162,8 @@ class SessionSnapshot:
     """
     unacknowledged_commits: UnacknowledgedCommits | None = None
     login_lockout_problem: Problem | None = None
-    """The problem to report if the relay's MySQL account may not use the connection that the source
-    reserves for administrators, or None.
+    """The warning to report if the relay's MySQL account could not log in once the source has
+    reached `max_connections`, or None.
     """
     recent_source_polls: tuple[SourcePoll, ...] = ()
     """The last few polls of the source's semi-sync and read-only state, the newest last."""
@@ -189,8 +200,9 @@ class StatusContext:
 def derive_receiver_status(
     outcome: ReplicationAttemptResult, session: SessionSnapshot, around: StatusContext
 ) -> ReceiverStatus:
-    """Build the receiver's status for `kingbus source status` from its last connection attempt and
-    its current session.
+    """Build the replication status for `kingbus source status` from the result of the last
+    connection attempt (`outcome`), the current connection (`session`), and the configuration and
+    polls (`around`).
     """
     choice, channel, is_running = around.choice, around.channel, outcome.is_running
     if is_running and choice is not None and choice.address != session.address:
@@ -263,15 +275,15 @@ def last_idle_heartbeat_time(
 def seconds_behind(
     outcome: ReplicationAttemptResult, session: SessionSnapshot, now: float
 ) -> int | None:
-    """Return the age of the oldest transaction that the relay lacks, or None if the receiver is not
-    pulling.
+    """Return the relay's replication lag behind the source in seconds, or None if replication is
+    not running.
     """
     return compute_relay_lag_seconds(session, now) if outcome.is_running else None
 
 
 def compute_relay_lag_seconds(session: SessionSnapshot, now: float) -> int | None:
-    """Return the relay's lag in seconds for a session that is known to be running, or None if its
-    dump has not begun.
+    """Return the relay's replication lag behind the source in seconds, or None if the source has
+    not been asked for its binlog yet.
     """
     dump = session.dump
     if dump is None:
@@ -298,7 +310,9 @@ def _error_code(outcome: ReplicationAttemptResult, session: SessionSnapshot) -> 
 
 
 def _format_running_warnings(outcome: ReplicationAttemptResult, session: SessionSnapshot) -> str:
-    """Return the warnings that an operator should see even though events are arriving."""
+    """Return the warnings to show while replication is running, such as `log_replica_updates=OFF`
+    at the source, joined by semicolons. Return "" if replication is not running.
+    """
     found = (*session.warnings, session.group_role_problem)
     return "; ".join(filter(None, found)) if outcome.is_running else ""
 
@@ -321,7 +335,9 @@ def _error_text(
 
 
 def _has_recent_idle_heartbeat(session: SessionSnapshot) -> bool:
-    """Tell whether the source has just said that it has nothing more than the relay has stored."""
+    """Return whether the source has sent a heartbeat within `RECENT_HEARTBEAT_SECONDS` while all
+    its events were stored, which shows that the relay is caught up.
+    """
     quiet = None if session.dump is None else session.dump.seconds_since_idle_heartbeat
     return quiet is not None and quiet < RECENT_HEARTBEAT_SECONDS
 
@@ -377,14 +393,15 @@ def _recorded_problems(choice: SourceChoice | None) -> Iterator[Problem]:
 
 
 def assess_semi_sync_guarantee(session: SessionSnapshot) -> tuple[bool | None, Problem | None]:
-    """Return whether a commit that the source confirms now is safe in the relay (None if unknown),
-    and the problem if it is not.
+    """Return whether semi-sync currently guarantees that every commit completed by the source is
+    stored in the relay (None if unknown), and the health problem that breaks the guarantee, if any.
     """
     dump, pulses, address = session.dump, session.recent_source_polls[-2:], session.address
     if dump is None or dump.acknowledged_position is None:
         return False, None
     if session.read_only:
-        # Report the guarantee as unknown, because a read-only server confirms no commits.
+        # A read-only source completes no commits, so report it as unknown whether semi-sync
+        # protects them.
         return None, None
     if not pulses:
         if dump.acknowledged_position.source_waits_for_acks:
@@ -392,23 +409,26 @@ def assess_semi_sync_guarantee(session: SessionSnapshot) -> tuple[bool | None, P
         word = session.semi_sync_source_or_master
         switched_off = SemiSync(word=word, settings={}) if word else None
         return False, unsafe_commits_problem(address, switched_off, others=0)
-    # Take the lower count of semi-sync replicas from two polls, because the previous leader's dump
-    # counts as a replica for a moment.
+    # Use the lower count of semi-sync replicas from the last two polls. After a Raft leader change,
+    # the old leader's connection briefly counts as an extra replica.
     clients = min(pulse.semi_sync.clients if pulse.semi_sync else 0 for pulse in pulses)
     others = clients - 1 if len(pulses) > 1 else 0
     broken = unsafe_commits_problem(address, pulses[-1].semi_sync, others=others)
     if _has_recent_idle_heartbeat(session) and dump.acknowledged_position.position:
         broken = detect_lost_acknowledgements(address, session.recent_source_polls) or broken
-    # Report the guarantee as unknown while commits are stuck, because an acknowledgement may have
-    # been lost.
+    # Report semi-sync protection as unknown if commits are stuck, because an acknowledgement may
+    # have been lost, or if only one poll exists and it shows other semi-sync replicas.
     if broken is None and ((len(pulses) == 1 and clients > 1) or are_commits_stuck(pulses)):
         return None, None
     return broken is None and dump.acknowledged_position.source_waits_for_acks, broken
 
 
 def _find_login_lockout_problem(session: SessionSnapshot) -> Problem | None:
-    """Report that the relay could not log in if waiting commits used up the source's connections.
-    This matters only if the semi-sync timeout is too long to end the wait by itself.
+    """Return the warning that the relay could not log in if commits waiting for semi-sync used up
+    the source's `max_connections`.
+
+    Return None if there is no such risk, or if the semi-sync timeout is short enough to release the
+    commits by itself.
     """
     semi_sync = session.recent_source_polls[-1].semi_sync if session.recent_source_polls else None
     if semi_sync is None or not semi_sync.is_enabled or session.read_only:
@@ -421,8 +441,8 @@ def _find_login_lockout_problem(session: SessionSnapshot) -> Problem | None:
 
 
 def _weak_settings_problem(session: SessionSnapshot) -> Problem | None:
-    """Report the source's settings that could end the semi-sync guarantee later, if there are
-    any.
+    """Return a health problem if the source's last polled semi-sync settings, such as a short
+    timeout, could lose commits in a later failure. Otherwise return None.
     """
     if not session.recent_source_polls or session.read_only:
         return None

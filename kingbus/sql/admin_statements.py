@@ -83,10 +83,9 @@ class UserStatement:
     """A parsed CREATE USER, ALTER USER, DROP USER, SET PASSWORD, GRANT or REVOKE, which is executed
     atomically.
 
-    `rights` are the rights to grant or revoke. `require` is the new REQUIRE clause; None keeps the
-    old clause. `within` is the only channel whose users may be changed, or 0 for all channels.
-    `lenient` (IF EXISTS, IF NOT EXISTS) skips users that already exist (create) or do not exist
-    (password, drop).
+    `rights` are the relay permissions to grant or revoke. `require` is the new REQUIRE clause, or
+    None to keep the old clause. `within` is the id of the only replication channel whose users may
+    be changed, or 0 for all channels. `lenient` is set by IF EXISTS and IF NOT EXISTS.
     """
 
     action: UserAction

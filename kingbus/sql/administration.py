@@ -1,8 +1,9 @@
-"""Executes the statements that `admin_statements` parses.
+"""Executes administrative SQL statements on the relay, such as CHANGE REPLICATION SOURCE and CREATE
+USER.
 
-This module checks the user's rights, interprets the options of CHANGE REPLICATION SOURCE, and
-chooses the errors. An `ClusterAdministration` makes the changes, so this module must not depend on
-the cluster. Passwords are passed on and never stored.
+This module checks the user's privileges, interprets the options, and chooses the MySQL errors. The
+changes are made through the `ClusterAdministration` interface, so this module must not depend on
+the cluster. Passwords are passed on and never stored here.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -43,7 +44,9 @@ SqlWarningNote = tuple[int, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceChange:
-    """A change of the source's configuration; None keeps the stored value."""
+    """The source connection settings given in a CHANGE REPLICATION SOURCE statement. A field that
+    is None keeps its stored value.
+    """
 
     host: str | None = None
     port: int | None = None
@@ -69,17 +72,17 @@ class ClusterAdministration(Protocol):
         ...
 
     async def change_source(self, change: SourceChange, *, is_admin: bool) -> None:
-        """Store the source's address and login without starting replication. Raises error 3021
-        while replication runs.
+        """Store the source's address and credentials without starting replication. Raises MySQL
+        error 3021 while replication runs.
 
-        The guards (the agents beside the database servers) log in at a new address only if the user
-        who set it `is_admin`.
+        The automatic failover processes (`kingbus guard`) send their password to a new address only
+        if an administrator (`is_admin`) has set it.
         """
         ...
 
     async def start_receiver(self) -> bool:
-        """Check the source and start the receiver. Return False if it was already running, and
-        raise error 1200 if no source is configured.
+        """Check the source and start replicating from it, for START REPLICA. Return False if
+        replication was already running, and raise MySQL error 1200 if no source is configured.
         """
         ...
 
@@ -88,16 +91,16 @@ class ClusterAdministration(Protocol):
         ...
 
     async def forget_source(self) -> None:
-        """Remove the source's address, user and password. Raises error 3081 while the receiver
-        runs.
+        """Remove the source's address, user and password, for RESET REPLICA ALL. Raises MySQL error
+        3081 while replication runs.
         """
         ...
 
     async def change_users(self, order: UserStatement) -> Sequence[str]:
-        """Apply a statement that changes users.
+        """Apply a CREATE USER, ALTER USER, DROP USER, GRANT or REVOKE to the relay's accounts.
 
-        Returns the keys of the users that IF EXISTS or IF NOT EXISTS skipped, or that REVOKE did
-        not change. Raises the errors 1141, 1396, 1410 and 1819.
+        Returns the accounts (name and host, separated by NUL) that IF EXISTS or IF NOT EXISTS
+        skipped, or that REVOKE did not change. Raises the MySQL errors 1141, 1396, 1410 and 1819.
         """
         ...
 
@@ -117,10 +120,11 @@ class ClusterAdministration(Protocol):
     async def write_audit_log_entry(
         self, change: str, *, by: "ExecutingUser", refusal: str, names_channel: bool = False
     ) -> None:
-        """Add a change to the audit log. `refusal` is the reason if the change was refused.
+        """Write the description `change` of a statement executed by the user `by` to the audit log.
+        `refusal` is the error if the statement was refused.
 
-        Unless `names_channel` says that the text already names a channel, the line names the
-        listener's channel.
+        The name of the replication channel to which the client is connected is added, unless
+        `names_channel` says that `change` already has a FOR CHANNEL clause.
         """
         ...
 
@@ -235,7 +239,9 @@ def _skipped_user_note(order: UserStatement, key: str) -> SqlWarningNote:
 def _remaining_right_notes(
     order: UserStatement, users: Iterable[ServerUser]
 ) -> Iterator[SqlWarningNote]:
-    """Yield a note for each user who keeps a revoked right through a broader privilege."""
+    """After a REVOKE, yield a note for SHOW WARNINGS for each account that still has the revoked
+    permission through SUPER or BINLOG_ADMIN.
+    """
     if order.action != "revoke":
         return
     accounts = {(each.user, each.host) for each in order.users}
@@ -307,8 +313,8 @@ _IGNORED_OPTION_REASONS: Final = {
     "SOURCE_HEARTBEAT_PERIOD": "a relay requests heartbeats with its own period",
     "SOURCE_RETRY_COUNT": "a relay retries without a limit",
 }
-"""Options that replicas commonly set but that do not affect the data received. Each is accepted,
-with a note that gives this reason.
+"""The options of CHANGE REPLICATION SOURCE that the relay accepts but ignores, each with the reason
+that SHOW WARNINGS gives. Replicas commonly set them, and they do not affect the data received.
 """
 
 _ALLOWED_OPTION_VALUES: Final[Mapping[str, tuple[Value, ...]]] = {
@@ -325,7 +331,9 @@ _ALLOWED_OPTION_VALUES: Final[Mapping[str, tuple[Value, ...]]] = {
     "SOURCE_CONNECTION_AUTO_FAILOVER": (0,),
     "SOURCE_DELAY": (0,),
 }
-"""Options that are accepted only with the values that match what a relay does."""
+"""The options of CHANGE REPLICATION SOURCE that the relay cannot vary, each with the values that it
+accepts, such as `SOURCE_DELAY=0`.
+"""
 
 
 def build_source_change(

@@ -78,8 +78,8 @@ def describe_change_for_audit(statement: Statement) -> str:
 
 
 def describe_refusal_for_audit(statement: Statement, error: MySQLError) -> str:
-    """Describe the error that refused a change, masking any user name that may contain a
-    password.
+    """Format the MySQL error with which `statement` was refused, for the audit log. User names in
+    the message are masked if they may contain a password typed by mistake.
     """
     names: list[str] = []
     match statement:

@@ -1,7 +1,7 @@
-"""Reads a binlog file's events from the applied log, for SHOW BINLOG EVENTS.
+"""Implements SHOW BINLOG EVENTS on the relay's stored binlog files.
 
-Events are described as a MySQL server describes them. For an event that kingbus does not decode,
-the Info column is empty.
+Events are described as a MySQL server describes them. For an event type that kingbus does not
+decode, the Info column is empty.
 """
 
 from collections.abc import Mapping, Sequence
@@ -39,7 +39,9 @@ from kingbus.relay.walk import FileWalk
 from kingbus.sql.queries import BinlogEventRow
 
 INFO_COLUMN_CHARS_MAX = 1024
-"""The maximum length of the Info column, so that ten thousand rows take at most ten megabytes."""
+"""The maximum length of the Info column of SHOW BINLOG EVENTS, so that ten thousand rows take at
+most ten megabytes.
+"""
 
 
 _STMT_END_FLAG_NAME = {0x01: "STMT_END_F"}
@@ -73,15 +75,16 @@ _EVENT_TYPE_DISPLAY_NAMES: Mapping[int, str] = {
     EventType.RAND: "RAND",
     EventType.XA_PREPARE: "XA_prepare",
 }
-"""The server's names for the event types whose name is not simply the capitalized name of the
-constant.
+"""The Event_type names that SHOW BINLOG EVENTS displays, for the event types whose name is not
+simply the capitalized `EventType` name.
 """
 
 
 async def read_binlog_events(
     log: ReadableBinlog, file: str, position: int, offset: int, limit: int
 ) -> Sequence[BinlogEventRow] | None:
-    """Return up to `limit` visible events of a file, skipping `offset` events from `position` on.
+    """Return up to `limit` rows for SHOW BINLOG EVENTS, starting at `position` of a binlog file and
+    skipping `offset` events.
 
     `file` is the name that clients see, or "" for the oldest file. Returns None if the file is
     unknown. Raises MySQLError 1220 if no event starts at the position. As in MySQL, a position near

@@ -12,14 +12,16 @@ import trio
 from kingbus.mysql.errors import result_too_large, work_limit_exceeded_error
 
 STATEMENT_STEPS_MAX: Final = 500_000
-"""The maximum number of steps for one statement; a step is about a microsecond of CPU time.
-`GTID_SUBSET` of two sets of 100,000 intervals takes a third of this limit, and the statements of
-connectors take a thousandth.
+"""The work limit for one SQL statement on the relay, in units (steps) of about a microsecond of CPU
+time.
+
+`GTID_SUBSET` of two sets of 100,000 intervals uses a third of this limit, and typical statements of
+client libraries use a thousandth.
 """
 
 STEPS_PER_YIELD: Final = 4_000
-"""The number of steps after which a statement yields to the event loop, so that other tasks can
-run.
+"""A long SQL statement yields to the event loop after this many units of work (steps of about a
+microsecond), so that other tasks can run.
 """
 
 GENERATED_CHARS_MAX: Final = 16 << 20
@@ -34,8 +36,8 @@ such statements cannot starve replication.
 
 
 class StatementBudget:
-    """Counts the steps and the text that one statement has used, and raises an error at the
-    limits.
+    """Counts the CPU work and the generated text of one SQL statement, and raises a MySQL error
+    when either exceeds its limit.
     """
 
     __slots__ = ("_made", "_spent", "_turn_at")
@@ -46,8 +48,9 @@ class StatementBudget:
         self._turn_at = STEPS_PER_YIELD
 
     def charge_steps(self, steps: int, of: str) -> None:
-        """Charge steps before the work is done. Over the limit, raise error 3170, whose message
-        names the operation `of`.
+        """Add `steps` units of work (about a microsecond each) to the SQL statement's total, before
+        the work is done. Over the limit, raise MySQL error 3170, whose message names the operation
+        `of`.
         """
         self._spent += steps
         if self._spent > STATEMENT_STEPS_MAX:

@@ -1,7 +1,8 @@
-"""Evaluates SQL expressions in a session and, in queries with tables, for one row.
+"""Evaluates SQL expressions for a client's session, and determines the types of their result
+columns.
 
-This module also determines the type of an expression's result column. Every step is charged to the
-statement's budget. The results follow what real servers were observed to return.
+All work counts against the statement's work limit (`StatementBudget`). The results follow what real
+MySQL servers were observed to return.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -39,8 +40,8 @@ from kingbus.sql.syntax_tree import (
 from kingbus.sql.tokens import STATEMENT_CHARS_MAX
 
 ARGUMENT_CHARS_MAX: Final = STATEMENT_CHARS_MAX
-"""The limit for the total length of one call's arguments, which equals the limit for a whole
-statement. Without it, variables and nested calls could produce far more text.
+"""The limit for the total length of the arguments of one SQL function call, equal to the limit for
+a whole statement. Without it, variables and nested calls could produce far more text.
 """
 
 _SYSTEM_VARIABLE_COLUMN_BYTES: Final = 87380
@@ -57,11 +58,12 @@ Row = Sequence[Value]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EvaluationScope:
-    """The context in which an expression is evaluated: the statement's session and budget, and the
-    current row if there is one.
+    """The context in which an SQL expression is evaluated: the client's session, the statement's
+    work limit, and the current row if there is one.
 
     `column_indexes_by_name` maps each lower-case column name, with and without its table name, to
-    the column's index in `row`. `rows` are the rows of the current group, for aggregate functions.
+    the column's index in `row`. `rows` are the rows of the current GROUP BY group, for aggregate
+    functions.
     """
 
     session: Session
@@ -192,8 +194,8 @@ async def _evaluate_operation(operation: Operation, scope: EvaluationScope) -> V
 async def _compare_within_budget(
     operator: str, values: list[Value], scope: EvaluationScope
 ) -> Value:
-    """Call `apply_sql_operator`, and charge the budget by the length of the strings, because a
-    comparison reads them completely.
+    """Apply an SQL operator to `values`, and count the length of string operands against the
+    statement's work limit, because a comparison reads them completely.
     """
     characters = sum(len(value) for value in values if isinstance(value, str))
     scope.budget.charge_steps(1 + (characters >> 6), operator.upper())

@@ -86,7 +86,9 @@ SUM_OPERAND_PRECEDENCE: Final = 10
 consumes `*` and `/`, but stops before the next `+` or `-`.
 """
 _COLLATE_PRECEDENCE: Final = 12
-"""Precedence of BINARY and COLLATE."""
+"""The operator precedence of SQL's BINARY and COLLATE, which bind tighter than all other
+operators.
+"""
 
 _LOGICAL_OPERATORS: Final = {"OR": "or", "||": "or", "XOR": "xor", "AND": "and", "&&": "and"}
 
@@ -149,10 +151,14 @@ with a relay.
 """
 
 _FUNCTIONS_WITH_UNIT_ARGUMENT: Final = frozenset({"extract", "timestampdiff", "timestampadd"})
-"""Functions whose first argument is a word such as DAY."""
+"""The SQL functions whose first argument is a time unit such as DAY, which must not be taken for a
+column name.
+"""
 
 _LITERAL_TYPE_WORDS: Final = frozenset({"DATE", "TIME", "TIMESTAMP", "BINARY"})
-"""Words that may precede a string to give its type."""
+"""The SQL keywords that may precede a string literal to give its type, as in `DATE
+'2026-12-23'`.
+"""
 
 
 def _parse_number_literal(text: str) -> Value:

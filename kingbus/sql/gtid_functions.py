@@ -23,8 +23,8 @@ from kingbus.sql.conditions import convert_to_number
 from kingbus.sql.session import ServerProperties
 
 PIECE_CHARS: Final = 8192
-"""The number of characters of a GTID set that are parsed without yielding. Parsing takes up to a
-microsecond per character.
+"""A long GTID set is parsed in parts of about this many characters, between which other tasks can
+run. Parsing takes up to a microsecond per character.
 """
 
 _INTERVALS_PER_YIELD: Final = 4096
@@ -54,8 +54,8 @@ def split_gtid_set_text(text: str) -> Iterator[str]:
 
 
 def _split_intervals(group: str) -> Iterator[str]:
-    """Split the long interval list of one server UUID. Each piece starts with the UUID and the
-    current tag.
+    """Split a long GTID text of one server, `uuid:1-5:7-9:...`, into shorter valid GTID sets. Each
+    result repeats the UUID and the GTID tag that is in effect.
     """
     uuid, _, numbers = group.partition(":")
     if len(uuid.strip()) not in {32, 36}:
@@ -67,8 +67,8 @@ def _split_intervals(group: str) -> Iterator[str]:
         piece = numbers[at:end]
         first, _, last = piece.rpartition(":")
         if end < len(numbers) and first and not last.strip()[:1].isdecimal():
-            # Move a trailing GTID tag to the next piece, because a tag applies to the numbers after
-            # it.
+            # This part of the GTID text would end with a tag. Move the tag to the next part,
+            # because a tag applies to the numbers after it.
             piece, end = first, at + len(first)
         named = f"{tag}:" if tag and piece.strip()[:1].isdecimal() else ""
         yield f"{uuid}:{named}{piece}"
@@ -89,8 +89,9 @@ def _has_only_ascending_numbers(piece: str) -> bool:
 
 
 async def parse_gtid_set_in_budget(value: Value, budget: StatementBudget) -> GtidSet:
-    """Parse a GTID set within the statement's budget. Raises error 1772 if it is malformed, and
-    3170 if it is too large.
+    """Parse a GTID set, counting the work against the SQL statement's limit and yielding to other
+    tasks if the set is long. Raises MySQL error 1772 if the set is malformed, and 3170 if it is too
+    large.
     """
     text = str(value)
     try:
@@ -116,8 +117,8 @@ async def parse_gtid_set_in_budget(value: Value, budget: StatementBudget) -> Gti
 
 
 def _encode_tagged_groups(found: GtidSet) -> tuple[int, bytes]:
-    """Return the number of (UUID, tag) groups in a set, and the groups in the tagged binary
-    encoding without its header.
+    """Return the number of (UUID, tag) pairs in a GTID set, and the set in MySQL's binary format
+    for tagged GTIDs without the 8-byte header, so that several results can be concatenated.
     """
     encoded = found.encode()
     head = int.from_bytes(encoded[:8], "little")

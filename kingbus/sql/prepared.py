@@ -79,6 +79,8 @@ class PreparedStatements:
         )
 
     def clear(self) -> None:
-        """Forget all statements."""
+        """Discard all prepared statements of this connection, and release the memory reserved for
+        them.
+        """
         self._texts.clear()
         self._share.set_reserved_bytes(0)

@@ -1,4 +1,5 @@
-"""Answers the statements that replicas, tools and connectors send to a source.
+"""Answers the SQL statements that replicas, tools and client libraries send to the relay, as a
+MySQL source would.
 
 `show_results` answers SHOW, `select_results` answers SELECT, and `administration` executes
 administrative statements. Errors are checked in the same order as on a MySQL server. Values that
@@ -178,8 +179,8 @@ async def _execute_purge_logs(purge: PurgeLogs, scope: EvaluationScope) -> Seque
     )
     zone = session.system_variables.get("time_zone")
     if not is_ours and str(zone).upper() not in _UTC_TIME_ZONE_NAMES:
-        # Interpreting a local time as UTC could irreversibly purge several hours more than
-        # intended.
+        # Refuse PURGE BINARY LOGS BEFORE in a session that does not use UTC. The relay reads the
+        # time as UTC, and could irreversibly purge several hours more than intended.
         raise not_supported_error("PURGE BEFORE a time with @@time_zone other than '+00:00'")
     try:
         before = parse_time(str(value))

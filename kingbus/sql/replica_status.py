@@ -1,7 +1,8 @@
-"""Answers SHOW REPLICA STATUS by presenting the receiver in the columns that monitoring tools read.
+"""Answers SHOW REPLICA STATUS with the state of the relay's own replication from its source, for
+monitoring tools.
 
-The columns are those of MySQL 8.4, with their new and old names. A relay has no applier, so
-everything received counts as executed, and the SQL thread's columns mirror the receiver.
+The columns are those of MySQL 8.4, with their new and old names. A relay applies no transactions,
+so everything received counts as executed, and the SQL thread's columns mirror the I/O thread's.
 """
 
 from collections.abc import Iterable

@@ -1,8 +1,8 @@
-"""Decides whether the source or the relay answers a statement, for users whose queries are
-forwarded to the source. Does no I/O.
+"""Decides whether the source or the relay answers an SQL statement, for users whose queries the
+relay forwards to the source. This module does no I/O.
 
-Such a session sees the source, except for the binary log, where it sees the relay's log. Each route
-is one way in which a statement can concern the binary log.
+Such a user sees the source's data, but must see the relay's binary log. Each `Route` says how one
+kind of statement is answered to achieve that.
 """
 
 import re
@@ -74,8 +74,8 @@ class RoutedStatement:
     route: Route
     statement: Statement | None = None
     is_answerable_without_source: bool = False
-    """Whether the relay answers the statement itself while the source is down. Binlog clients send
-    such statements before a dump.
+    """Whether the relay can answer this statement itself while the source is down, instead of
+    forwarding it. Replication clients send such statements before they request the binlog.
     """
 
 
@@ -121,12 +121,14 @@ _REPLICA_QUERIES: Final = re.compile(
     r"|@@GLOBAL\.(SERVER_ID|SERVER_UUID|GTID_MODE|gtid_domain_id))"
     r"|SHOW VARIABLES LIKE 'SERVER_(ID|UUID)'"
 )
-"""The queries that a replica sends before a dump, in its exact spelling. The relay answers them,
-because the replica must learn which server it is attached to, and need not load the source.
+"""Matches the exact queries that a MySQL replica sends before it requests the binlog. The relay
+answers them instead of forwarding them, because the replica must learn the relay's identity, and
+the source is spared the load.
 """
 _MAXWELL_SERVER_ID_QUERY: Final = "SELECT @@server_id as server_id"
-"""Maxwell's query for the server id, under which it stores its position. If the id changed, Maxwell
-would skip to the end of the log.
+"""The query with which Maxwell (a change-data-capture tool) reads the server id under which it
+stores its position. The relay answers it, because Maxwell would skip to the end of the binlog if
+the id changed.
 """
 
 _PARSED_CHARS_MAX: Final = 16 << 10
@@ -149,8 +151,8 @@ _BINLOG_CHANGE_PATTERN: Final = re.compile(
     r"|flush\b[\w\s,]{0,256}\bmaster\b)",
     re.IGNORECASE,
 )
-"""Matches commands that change the binary log when they are nested in other statements, and
-MariaDB's forms of FLUSH that do so.
+"""Matches RESET MASTER, PURGE BINARY LOGS and MariaDB's FLUSH variants that change the binary log,
+anywhere in an SQL text, for example inside a PREPARE.
 """
 _NESTING_KEYWORDS: Final = re.compile(
     r"PREPARE|EXECUTE|CALL|FLUSH|BEGIN|DECLARE|IF|CASE|LOOP|REPEAT|WHILE|FOR|"
@@ -234,10 +236,11 @@ def first_words(sql: str) -> tuple[str, str, str]:
 def choose_statement_route(
     sql: str, *, is_server: bool = False, database: str = ""
 ) -> RoutedStatement:
-    """Choose the route for a statement.
+    """Decide whether a client's SQL statement is answered by the relay or forwarded to the source,
+    and how the answer is amended.
 
     `is_server` says that the client may be a replica, and `database` is the session's current
-    database. Raises error 1235 for a statement that could change the source's binary log.
+    database. Raises MySQL error 1235 for a statement that could change the source's binary log.
     """
     first, second, third = first_words(sql)
     if _RELAY_STATEMENTS.fullmatch(f"{first} {second}") or sql == _MAXWELL_SERVER_ID_QUERY:
@@ -254,7 +257,8 @@ def choose_statement_route(
         return RoutedStatement(Route.SOURCE)
     if first != "SET" and len(sql) > _PARSED_CHARS_MAX:
         return RoutedStatement(Route.SOURCE)
-    # A replica learns the cluster's nodes by querying the members of a replication group.
+    # Detect queries about Group Replication members. The relay answers these itself, because a
+    # replica uses them to discover the relay's nodes for connection failover.
     is_of_group = "group_replication" in sql or "replication_group_members" in sql
     if is_server and (is_of_group or _REPLICA_QUERIES.fullmatch(sql)):
         return RoutedStatement(Route.RELAY)
@@ -277,7 +281,8 @@ def choose_statement_route(
             return _route_set(statement, is_server=is_server)
         case Kill():
             return RoutedStatement(Route.KILL, statement, is_answerable_without_source=True)
-        # The relay cannot parse this SHOW statement, so its route is chosen by its first words.
+        # The relay cannot parse this SHOW statement, so decide by its first keywords whether the
+        # source or the relay answers it.
         case None if first == "SHOW":
             what = third if second in {"GLOBAL", "SESSION", "LOCAL"} else second
             route = _ROUTES_BY_SHOW_KIND.get(what.lower()) or _ROUTES_BY_SHOW_KIND.get(
@@ -291,7 +296,8 @@ def choose_statement_route(
 def _may_change_source_binlog(sql: str, first: str) -> bool:
     beginning = sql[:_PARSED_CHARS_MAX]
     if not first and len(sql) > len(beginning) and not beginning.lstrip().startswith("("):
-        # Assume the worst, because the statement's first keyword lies beyond the examined part.
+        # The statement's first keyword lies beyond the examined characters, so assume that the
+        # statement could change the source's binary log.
         return True
     if first == "SET" and _SET_GTID_STATE_PATTERN.search(beginning):
         return True
@@ -312,10 +318,11 @@ def _try_parse(sql: str) -> Statement | None:
 
 
 def _route_by_tables(sql: str, database: str) -> Route | None:
-    """Return the route for a query of the status, variable or log_status tables.
+    """Return how to answer a query of the system tables for status, variables or `log_status`, in
+    whose results the relay replaces the source's binlog values with its own.
 
-    Returns None for other queries, including those that also read user tables, because an answer
-    that is amended has to be small.
+    Return None for other queries, including those that also read user tables, because only small
+    results can be rewritten.
     """
 
     def is_system(schema: str) -> bool:
@@ -380,8 +387,8 @@ def _route_set(statement: SetStatement, *, is_server: bool) -> RoutedStatement:
 
 
 def _can_be_deferred(assignment: Assignment) -> bool:
-    """Return whether an assignment can be sent to the source later: it has the same effect then,
-    and the source is unlikely to refuse it.
+    """Return whether a SET assignment can be accepted while the source is down and forwarded later.
+    That is so if it will have the same effect then, and the source is unlikely to refuse it.
     """
     if not isinstance(assignment.value, Literal | BareIdentifier):
         return False

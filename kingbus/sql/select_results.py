@@ -1,8 +1,8 @@
-"""Answers SELECT, with or without tables.
+"""Executes the SELECT statements that the relay answers itself: joins, filters, groups and sorts
+rows.
 
-This module joins, filters, groups and sorts rows. `evaluation` evaluates the expressions, and
-`tables` generates the tables. Every row is charged to the statement's budget, so that a large join
-ends with an error before it delays other clients.
+`evaluation` evaluates the expressions, and `tables` generates the system tables. Every row counts
+against the statement's work limit, so that a large join fails before it delays other clients.
 """
 
 from collections.abc import Iterable, Sequence
@@ -51,8 +51,8 @@ for the row's memory.
 """
 
 _BUDGET_STEPS_PER_QUERY: Final = 50
-"""The fixed budget steps charged for each query, including each part of a UNION and each run of a
-subquery.
+"""The fixed cost of each SELECT, counted against the statement's work limit. Each part of a UNION
+and each run of a subquery costs this much too.
 """
 
 _BUDGET_STEPS_PER_TABLE: Final = 500

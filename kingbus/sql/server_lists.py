@@ -135,7 +135,9 @@ def show_tables_result(database: str, *, pattern: str | None, full: bool) -> Res
     """
     database = database.lower()
     if pattern is not None and database == INFORMATION_SCHEMA:
-        pattern = pattern.upper()  # information_schema's names are in upper case
+        # MySQL upper-cases the LIKE pattern here, because the table names of information_schema are
+        # in upper case.
+        pattern = pattern.upper()
     name = column_name_with_pattern(f"Tables_in_{database}", pattern)
     return ResultSet(
         columns=[_make_text_column(name), *([_make_enum_column("Table_type", 44)] if full else [])]

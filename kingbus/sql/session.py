@@ -1,8 +1,8 @@
-"""Defines the data from which statements are answered: the server's properties, its connections,
-and the session.
+"""Defines the objects from which the relay answers a client's SQL statements.
 
-`ServerProperties` and `Connections` are protocols, so that this package does not depend on their
-implementations. `Session` is the state of one connection.
+`Session` is the state of one client connection. `ServerProperties` (binlog files, GTID sets, server
+ids) and `Connections` (the open connections) are protocols, so that this package does not depend on
+their implementations.
 """
 
 import time
@@ -27,8 +27,8 @@ from kingbus.sql.user_variables import UserVariables
 from kingbus.state.accounts import ANY_HOST
 
 DATABASES = ("information_schema", "mysql", "performance_schema", "sys")
-"""The databases that a client may select with USE. SHOW DATABASES lists only the first, and none
-has tables with user data.
+"""The databases that a client of the relay may select with USE. SHOW DATABASES lists only
+information_schema, and none of these databases holds user data.
 """
 
 
@@ -69,22 +69,25 @@ class RegisteredReplica:
 
 
 class ServerProperties(VariableProperties, Protocol):
-    """The properties of this binlog server that statements can query.
+    """The facts about the relay that a client's SQL statements can query, such as binlog files,
+    GTID sets and server ids.
 
-    They are read locally without waiting, except for purges, the receiver and administration, which
-    involve the whole cluster.
+    The values are read locally without waiting. Only purges, the replication status and
+    administrative statements involve other cluster nodes.
 
-    `version` is the version in the greeting, `gtid_mode` is ON or OFF, `binlog_checksum` is CRC32
-    or NONE, and `hostname` and `port` are this node's address for replicas. GTID sets are text on
-    one line. `semi_sync` says whether replicas may request semi-sync. `variable` returns the
-    source's value of a variable such as binlog_format, or None if the value is unknown.
+    `version` is the version in the MySQL handshake, `gtid_mode` is ON or OFF, `binlog_checksum` is
+    CRC32 or NONE, and `hostname` and `port` are this node's address for replicas. GTID sets are
+    text on one line. `semi_sync` says whether replicas may request semi-sync. `variable` returns
+    the source's value of a variable such as binlog_format, or None if the value is unknown.
     """
 
     @property
     def semi_sync(self) -> bool: ...
     @property
     def channel_name(self) -> str:
-        """The name of this server's channel; empty for the default channel."""
+        """The name of the replication channel whose binlog is served here; empty for the default
+        channel.
+        """
         ...
 
     def source_nodes(self) -> Sequence[ReplicaFailoverNode]:
@@ -94,8 +97,8 @@ class ServerProperties(VariableProperties, Protocol):
         ...
 
     def preferred_node_for_replica(self, replica: str) -> str:
-        """Return the name of the node that a replica should move to; empty if the replica may
-        stay.
+        """Return the name of the kingbus node to which this auto-failover replica should reconnect,
+        or "" if the replica may stay on its current node.
         """
         ...
 
@@ -122,33 +125,37 @@ class ServerProperties(VariableProperties, Protocol):
         ...
 
     async def receiver(self) -> ReplicaStatusValues | None:
-        """Return the state of the cluster leader's replication from the source; None if no source
-        is configured.
+        """Return the values for SHOW REPLICA STATUS, which describe how the cluster's leader
+        replicates from the source. Returns None if no source is configured.
 
-        Without a leader, the status is built from this node's own knowledge.
+        While the cluster has no leader, the values come from this node's own state.
         """
         ...
 
     @property
     def channels(self) -> Mapping[str, "ServerProperties"]:
-        """The replication channels whose status a client of this server can see, by name. The first
-        is this server's own channel. The default channel, whose name is empty, also sees all other
-        channels.
+        """The replication channels that SHOW REPLICA STATUS lists for a client, by name, starting
+        with the channel to which the client connected. A client of the default channel, whose name
+        is empty, sees all channels.
         """
         ...
 
     @property
     def administration(self) -> ClusterAdministration:
-        """The object that executes administrative statements for this channel."""
+        """The object that executes administrative SQL, such as CHANGE REPLICATION SOURCE or CREATE
+        USER, for this replication channel.
+        """
         ...
 
     def as_of_recovery_end(self, end: LogEnd) -> "ServerProperties":
-        """Return this server's properties as if its log ended with the transaction at `end`."""
+        """Return a view of the relay whose binlog stops after the transaction at `end`, for a
+        server that is doing a point-in-time recovery.
+        """
         ...
 
     def with_renumbered_file_names(self) -> "ServerProperties":
-        """Return a view of this server whose binlog file names always increase, even after a change
-        of source. CDC connectors are shown these names.
+        """Return a view of the relay in which the numbers in binlog file names always increase,
+        even after a change of source. Change data capture (CDC) connectors are shown these names.
         """
         ...
 
@@ -166,14 +173,16 @@ class ServerProperties(VariableProperties, Protocol):
     async def binlog_events(
         self, file: str, position: int, offset: int, limit: int
     ) -> Sequence[BinlogEventRow] | None:
-        """Return the events of a file ("" for the oldest file) from a position on; None for an
-        unknown file.
+        """Return the rows of SHOW BINLOG EVENTS for `file` ("" means the oldest file), starting at
+        `position`. Returns None if the file is unknown.
         """
         ...
 
 
 class Connections(Protocol):
-    """The open connections of this node."""
+    """The open MySQL client connections of this kingbus node, as needed for SHOW PROCESSLIST, SHOW
+    STATUS and KILL.
+    """
 
     def processes(self) -> Sequence[ProcessRow]:
         """Return all connections, oldest first."""
@@ -189,7 +198,9 @@ class Connections(Protocol):
 
     @property
     def channel_name(self) -> str:
-        """The channel's name; empty for the default channel."""
+        """The name of the replication channel that these connections use; empty for the default
+        channel.
+        """
         ...
 
     def semi_sync_clients(self) -> int:
@@ -203,15 +214,17 @@ class Connections(Protocol):
         ...
 
     def kill(self, thread_id: int, *, by: "Session", query_only: bool) -> None:
-        """End a connection, or only its dump if `query_only`. Raises error 1094 for an unknown id,
-        and 1095 for another user's connection.
+        """Execute KILL: close the connection `thread_id`, or with `query_only` stop only its binlog
+        stream. Raises MySQL error 1094 for an unknown id, and 1095 for another user's connection.
         """
         ...
 
 
 @dataclass(slots=True, kw_only=True)
 class Session:
-    """The state of one connection."""
+    """The state of one MySQL client's connection to the relay: the logged-in user, the current
+    database, and the session's variables.
+    """
 
     thread_id: int
     user: str
@@ -221,11 +234,11 @@ class Session:
     account_host: str = ANY_HOST
     tls_requirement: AccountTlsRequirement = REQUIRE_NONE
     restricted_to_channel_id: int = 0
-    """The id of the only channel that the user may access and change; 0 if the user is not limited
-    to one channel.
+    """The id of the only replication channel that the logged-in user may access and change; 0 if
+    the user is not limited to one channel.
     """
     has_table_filter: bool = False
-    """Whether the user may see only some tables."""
+    """Whether the logged-in user's account is limited to the binlog events of certain tables."""
     database: str = ""
     in_transaction: bool = False
     """Whether the client has begun a transaction. This is tracked because some clients refuse to
@@ -236,14 +249,16 @@ class Session:
     tls: tuple[str, str] = ("", "")
     """The TLS protocol version and cipher; both are empty on an unencrypted connection."""
     is_server: bool = False
-    """Whether the client may be a MySQL or MariaDB server."""
+    """Whether the client may be a replicating MySQL or MariaDB server, as opposed to a tool or a
+    driver.
+    """
     may_be_connector: bool = False
-    """Whether the client may be a CDC connector, which is assumed of every client except an
-    interactive prompt.
+    """Whether the client may be a change data capture (CDC) connector such as Debezium. This is
+    assumed of every client except an interactive SQL prompt.
     """
     replica: str = ""
-    """An identifier shared by all connections of one replica's channel; see
-    `programs.replica_identifier`.
+    """An identifier of the connected replica that is the same for all connections which the replica
+    opens for one replication channel; see `programs.replica_identifier`.
     """
     has_queried_node_list: bool = False
     """Whether the client has queried the list of cluster nodes, as a replica with
@@ -262,8 +277,8 @@ class Session:
     warning_notes: Sequence[SqlWarningNote] = ()
     error: SqlWarningNote | None = None
     changed_password: bool = False
-    """Whether the user has just changed their own password, so that this login counts as made with
-    the new password.
+    """Whether the user has just changed their own password in this session. The session then counts
+    as logged in with the new password.
     """
     system_variables: SystemVariables = field(init=False)
 
@@ -303,10 +318,11 @@ class Session:
         self.database = database
 
     def refuse_listing_for_connector(self, what: str) -> None:
-        """Refuse to list tables, with error 1235, if the client may be a CDC connector.
+        """Raise MySQL error 1235 instead of listing databases or tables, if the client may be a
+        change data capture (CDC) connector.
 
-        A connector would take the empty list for a complete snapshot, and go on to read the binary
-        log.
+        A relay has no tables. A connector would take the empty list for a complete initial
+        snapshot, and go on to read the binary log.
         """
         if self.may_be_connector and REPLICATION in self.rights:
             raise relay_has_no_tables_error(what)
@@ -318,8 +334,8 @@ class Session:
         return user is None or (user, host) == (self.user, self.account_host)
 
     def require_any_right(self, *rights: str, privilege: str) -> None:
-        """Raise error 1227, which names MySQL's `privilege`, unless the user has one of these
-        rights.
+        """Require the logged-in user to have at least one of the kingbus permissions in `rights`.
+        Otherwise raise MySQL error 1227 (access denied), whose text names `privilege` as missing.
         """
         if not has_any_right(self.rights, *rights):
             raise privilege_required(privilege)

@@ -47,8 +47,9 @@ async def show(show: ShowStatement, scope: EvaluationScope) -> ResultSet:
                 show, _make_text_columns("Variable_name", "Value"), rows, scope
             )
         case "databases":
-            # Refuse CDC connectors already at SHOW DATABASES, because they silently skip a database
-            # whose tables cannot be listed.
+            # Refuse SHOW DATABASES to change data capture (CDC) connectors. Refusing only SHOW
+            # TABLES is not enough, because connectors silently skip a database whose tables cannot
+            # be listed.
             session.refuse_listing_for_connector("SHOW DATABASES")
             name = server_lists.column_name_with_pattern("Database", show.pattern)
             return await _apply_like_or_where(

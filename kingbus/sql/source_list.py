@@ -34,44 +34,51 @@ GROUP_REPLICATION_PLUGIN_NAME: Final = "group_replication"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaFailoverNode:
-    """A node that accepts replicas, as seen by the node that answers the replica's query."""
+    """A kingbus node to which a replica with SOURCE_CONNECTION_AUTO_FAILOVER can switch, as seen by
+    the node that the replica is querying.
+    """
 
     name: str
     host: str
     port: int
     is_up: bool
-    """Whether the node is reachable. The answering node itself counts as up if it reaches a
-    majority, or if it has reached no majority for a while.
+    """Whether this kingbus node is reachable. The node that answers the replica's query reports
+    itself as up if it reaches a majority of the cluster, or if it has been without a majority for a
+    while.
     """
     leads: bool
     is_asked: bool
     is_leaving: bool = False
-    """Whether the node's replicas should move, because the node is about to close its listener or
-    stores no new events.
+    """Whether replicas should move away from this kingbus node, because the node is about to stop
+    accepting connections or is not storing new binlog events.
     """
     is_expelled: bool = False
-    """Whether the node is left out of the list, because it does not respond while the answering
-    node has a majority.
+    """Whether this kingbus node is omitted from replication_group_members, because the node does
+    not respond although a majority of the cluster is reachable.
     """
     replicas: Sequence[str] | None = None
-    """The replicas attached to the node, identified by `Session.replica`; None if they are
-    unknown.
+    """The identifiers (`Session.replica`) of the replicas that are connected to this kingbus node,
+    or None if they are unknown.
     """
 
     @property
     def accepts_new_replicas(self) -> bool:
-        """Whether replicas may move to this node now."""
+        """Whether replicas may switch to this kingbus node now: the node is reachable and is not
+        sending its replicas away.
+        """
         return self.is_up and not self.is_leaving
 
 
 def build_group_member_rows(
     nodes: Sequence[ReplicaFailoverNode], server_uuid: str, version: str, *, chosen: str = ""
 ) -> list[list[Value]]:
-    """Build the rows of performance_schema.replication_group_members from the cluster's nodes.
+    """Present the kingbus nodes as rows of performance_schema.replication_group_members, from which
+    an auto-failover replica picks its source.
 
-    All nodes share one server_uuid. The replica uses that UUID to find the row of the server that
-    it queried, so the other nodes get derived ids. If a node is `chosen` for the replica, that node
-    is the only SECONDARY. Otherwise the leader is the PRIMARY, so that replicas avoid the leader.
+    All nodes share one server_uuid, by which the replica finds the row of the node that it queried,
+    so the other nodes get derived ids. Replicas are configured to prefer SECONDARY members. If
+    `chosen` names a node, that node is the only SECONDARY. Otherwise the Raft leader is the
+    PRIMARY, so that replicas avoid the leader.
     """
     nodes = [node for node in nodes if not node.is_expelled]
     lost = sum(not node.is_up for node in nodes)

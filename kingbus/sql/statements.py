@@ -94,8 +94,8 @@ class NoOpStatement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionControlStatement:
-    """A parsed BEGIN, COMMIT or ROLLBACK. Its only effect is the status flag that tells the client
-    whether a transaction `is_open`.
+    """A parsed BEGIN, COMMIT or ROLLBACK. A relay has no real transactions, so the statement only
+    sets the "in transaction" status flag of the MySQL protocol to `is_open`.
     """
 
     is_open: bool
@@ -103,8 +103,8 @@ class TransactionControlStatement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PurgeLogs:
-    """A parsed PURGE BINARY LOGS, with either the file `to` or a time. The time is the value of
-    `before_time` minus `interval_seconds`.
+    """A parsed PURGE BINARY LOGS. `to` is the file name of the TO form. For the BEFORE form, the
+    cut-off time is the value of `before_time` minus `interval_seconds`.
     """
 
     to: str = ""
@@ -114,8 +114,8 @@ class PurgeLogs:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UnsupportedAdminStatement:
-    """An administrative statement that a relay does not support. Only its first words and its
-    required privilege are kept.
+    """An administrative statement that a relay does not support, such as RESET MASTER. Only the
+    leading keywords and the required privilege are kept, for the error message.
     """
 
     name: str
@@ -140,7 +140,9 @@ Statement = (
 # The code below parses SQL text into the statement classes defined above.
 
 _INTERVAL_SECONDS = {"SECOND": 1, "MINUTE": 60, "HOUR": 3600, "DAY": 86400, "WEEK": 604800}
-"""Units of INTERVAL with a fixed length."""
+"""The length in seconds of each supported unit of an SQL INTERVAL. Units of varying length, such as
+MONTH, are not supported.
+"""
 
 _UNSUPPORTED_STATEMENTS = frozenset(
     [
@@ -180,8 +182,8 @@ _UNSUPPORTED_STATEMENTS = frozenset(
         "HELP",
     ]
 )
-"""The first words of statements that MySQL supports and a relay does not. They raise error 1235
-instead of 1064.
+"""The first keywords of SQL statements that MySQL supports but a relay does not. These statements
+raise error 1235 (not supported) instead of 1064 (syntax error).
 """
 
 
@@ -309,7 +311,8 @@ class _Parser(SelectReader):
                 raise not_supported_error(f"SET {word}")
         scope = self.accept_word("GLOBAL", "PERSIST", "PERSIST_ONLY", "SESSION", "LOCAL")
         if self.accept_word("TRANSACTION"):
-            # Isolation level and access mode have no effect, as there are no transactions.
+            # Parse and ignore the options of SET TRANSACTION, such as the isolation level, because
+            # a relay runs no transactions.
             self._parse_transaction_options()
             return []
         token = self.consume_token()
@@ -420,8 +423,8 @@ class _Parser(SelectReader):
         return TransactionControlStatement(is_open=first in {"BEGIN", "START"} or is_chained)
 
     def _parse_transaction_options(self) -> list[str]:
-        """Consume and return the trailing words of a transaction statement, such as WORK, READ
-        ONLY, AND NO CHAIN or TO SAVEPOINT x.
+        """Consume and return the words that follow BEGIN, COMMIT, ROLLBACK or a similar keyword,
+        such as WORK, READ ONLY, AND NO CHAIN or TO SAVEPOINT x.
         """
         words: list[str] = []
         while self.next_token.kind in {TokenKind.WORD, TokenKind.QUOTED} or self.accept_operator(
@@ -543,8 +546,8 @@ _UNSUPPORTED_SHOW_KEYWORDS: Final = (
 
 
 SYNTAX_TREE_DEPTH_MAX: Final = 200
-"""The maximum depth of a statement's syntax tree. Evaluation needs up to four nested calls per
-level, and Python allows a thousand.
+"""The maximum depth of an SQL statement's syntax tree. Evaluating one level takes up to four nested
+Python calls, and Python's recursion limit is 1000.
 """
 
 

@@ -21,7 +21,9 @@ class ProcessListEntry(Protocol):
 
 
 class ConnectionStats(Protocol):
-    """The open connections of this node; see `queries.Connections`."""
+    """The statistics about this node's open MySQL client connections from which the values of SHOW
+    STATUS are computed.
+    """
 
     def processes(self) -> Sequence[ProcessListEntry]: ...
     @property
@@ -71,10 +73,11 @@ STATUS_VARIABLE_READERS: Final[Mapping[str, Callable[[ConnectionStats], Value]]]
 def status_values(
     connections: ConnectionStats, *, tls: tuple[str, str] = ("", "")
 ) -> dict[str, Value]:
-    """Return all status variables, sorted by name. `tls` has the connection's TLS version and
-    cipher.
+    """Return the variables of SHOW STATUS, sorted by name. `tls` is the connection's TLS version
+    and cipher.
 
-    After them come the file and position that each semi-sync replica acknowledged last.
+    One extra variable per semi-sync replica is appended, with the binlog file and position that the
+    replica acknowledged last.
     """
     values = {name: read(connections) for name, read in STATUS_VARIABLE_READERS.items()}
     values["Ssl_version"], values["Ssl_cipher"] = tls

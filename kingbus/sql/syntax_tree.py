@@ -36,7 +36,9 @@ class SystemVariable:
 
 @dataclass(frozen=True, slots=True)
 class BareIdentifier:
-    """A bare name: a column, perhaps with its table's name, or a value such as ON in SET."""
+    """An unqualified or table-qualified identifier in an SQL expression: either a column name, or a
+    keyword value such as the ON in `SET autocommit = ON`.
+    """
 
     text: str
     table: str = ""
@@ -85,8 +87,8 @@ class Case:
 
 @dataclass(frozen=True, slots=True)
 class Subquery:
-    """A query in parentheses. It gives a single value or the values for IN; with `exists`, it gives
-    whether the query has a row.
+    """A SELECT in parentheses inside an expression: a scalar subquery, the right side of IN, or, if
+    `exists` is set, an EXISTS test.
     """
 
     select: "Select"

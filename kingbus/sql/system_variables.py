@@ -1,10 +1,10 @@
-"""Provides the system variables, from one table that gives the origin of each value, and stores
-each session's own settings.
+"""Defines the MySQL system variables that the relay offers to clients, and stores the values that
+each session sets.
 
-A name that is not in the table raises error 1193 and is missing from SHOW VARIABLES. Clients then
-conclude that the feature does not exist. That conclusion is right for the variables of cloud
-vendors, and for the semi-sync variables while semi-sync is disabled. MySQL's and MariaDB's GTID
-variables exist only if the source has the matching flavor.
+A name that is not in `SYSTEM_VARIABLE_DEFINITIONS` raises error 1193 and is missing from SHOW
+VARIABLES, so clients conclude that the feature does not exist. That is intended for the variables
+of cloud vendors, and for the semi-sync variables while semi-sync is disabled. MySQL's GTID
+variables exist only if the source is MySQL, and MariaDB's only if the source is MariaDB.
 """
 
 from collections.abc import Callable, Mapping
@@ -29,7 +29,9 @@ from kingbus.mysql.versions import parse_server_version
 
 
 class VariableProperties(Protocol):
-    """The part of `ServerProperties` that variables are read from."""
+    """The facts about the relay from which system variables such as server_id, version and
+    gtid_executed get their values.
+    """
 
     @property
     def server_id(self) -> int: ...
@@ -84,9 +86,10 @@ class ExistenceCondition(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SystemVariableDefinition:
-    """A variable: its origin, and its value or a function that reads it.
+    """Defines one MySQL system variable that the relay offers: where its value comes from, and
+    either a default `value` or a function `read` that computes the value.
 
-    If `existence_condition` is not met, the variable does not exist.
+    Clients do not see the variable unless `existence_condition` is met.
     """
 
     origin: VariableOrigin
@@ -304,7 +307,9 @@ _TLS_SUPPORT_VARIABLES: Final = frozenset({"have_openssl", "have_ssl"})
 
 
 class SystemVariables:
-    """The system variables as one session sees them."""
+    """The MySQL system variables of one client session: the relay's global values, overlaid with
+    the values that the client has SET.
+    """
 
     __slots__ = (
         "_has_source_list",
@@ -332,12 +337,12 @@ class SystemVariables:
         self._session: dict[str, Value] = {}
         self._share = Share()
         self.switched_off: frozenset[str] = frozenset()
-        """The boolean variables that appear as OFF for the current statement only; see
-        `failover_tools`.
+        """The names of boolean system variables that are reported as OFF during the current
+        statement only, for the sake of third-party failover tools; see `failover_tools`.
         """
         self.overridden: Mapping[str, Value] = {}
-        """Values that replace the normal ones for the current statement, when the relay answers in
-        place of the source.
+        """System variable values that replace the relay's own values during the current statement,
+        when the relay answers a query on behalf of the source server.
         """
 
     def _variable_exists(self, variable: SystemVariableDefinition) -> bool:
@@ -445,14 +450,15 @@ class SystemVariables:
         )
 
     def clear(self) -> None:
-        """Forget the session's settings."""
+        """Reset all system variables that the client has SET in this session to their defaults."""
         self._session.clear()
         self._share.set_reserved_bytes(0)
 
 
 def _validate_character_set(name: str, value: Value) -> Value:
-    """Validate a character set, given by its name or by a collation id, and return its name. Raises
-    error 1115 or 1231.
+    """Validate the value assigned to a `character_set_*` variable, which is a character set name or
+    a collation id, and return the character set's name. Raises MySQL error 1115 (unknown character
+    set) or 1231 (invalid value).
     """
     if value is None:
         if name != "character_set_results":

@@ -150,7 +150,9 @@ INFORMATION_SCHEMA_COLUMN_SPECS: Final[dict[str, str]] = {
         CHARACTER_SET_CLIENT:v256! COLLATION_CONNECTION:v256!
     """,
 }
-"""The columns of each table of information_schema."""
+"""The column definitions of each emulated information_schema table, by table name, as NAME:TYPE
+strings for `parse_column_specs`.
+"""
 
 PERFORMANCE_SCHEMA_COLUMN_SPECS: Final[dict[str, str]] = {
     "global_variables": "VARIABLE_NAME:v256! VARIABLE_VALUE:v4096",
@@ -166,7 +168,9 @@ PERFORMANCE_SCHEMA_COLUMN_SPECS: Final[dict[str, str]] = {
         MEMBER_ROLE:e256! MEMBER_VERSION:e256! MEMBER_COMMUNICATION_STACK:e256!
     """,
 }
-"""The columns of the supported tables of performance_schema."""
+"""The column definitions of each emulated performance_schema table, by table name, as NAME:TYPE
+strings for `parse_column_specs`.
+"""
 
 EMPTY_SHOW_COLUMNS: Final[dict[str, str]] = {
     "table status": """
@@ -197,7 +201,9 @@ EMPTY_SHOW_COLUMNS: Final[dict[str, str]] = {
     """,
     "privileges": "Privilege:v40! Context:v60! Comment:v256!",
 }
-"""The columns of the SHOW statements whose result is always empty on a relay."""
+"""The result columns of each SHOW statement that always returns no rows on a relay, such as SHOW
+TRIGGERS.
+"""
 
 TABLES_USING_QUERY_SPELLING: Final = frozenset(
     {
@@ -236,7 +242,9 @@ _LONG_TEXT_BYTES: Final = 262140
 
 @lru_cache(maxsize=128)
 def parse_column_specs(description: str) -> tuple[Column, ...]:
-    """Parse a description in this module's NAME:TYPE notation into columns."""
+    """Parse space-separated column definitions into result set columns. For example, `ID:lu!` is a
+    BIGINT (l) UNSIGNED (u) NOT NULL (!) column named ID.
+    """
     return tuple(
         Column(
             name=name.replace("~", " "),

@@ -37,8 +37,8 @@ class GeneratedTable:
     columns: Sequence[Column]
     rows: Rows
     keeps_column_name_spelling: bool = False
-    """Whether result columns keep the table's spelling of their names, instead of the query's
-    spelling.
+    """Whether a result column is named as the table defines it (TABLE_NAME), even if the query
+    spelled the name differently (table_name).
     """
 
 
@@ -172,8 +172,8 @@ _MOVED_TO_PERFORMANCE_SCHEMA: Final = frozenset(
 
 
 def require_only_system_tables(query: Select) -> None:
-    """Raise error 1235 if a query reads any table other than the known system tables, whatever the
-    current database is.
+    """Raise MySQL error 1235 (not supported) if a SELECT reads any table other than the system
+    tables that the relay emulates. The session's current database is not taken into account.
     """
     for table in query.tables:
         if table.query is not None:
@@ -218,8 +218,8 @@ def generate_system_table(
         return GeneratedTable(moved.columns, named)
     description = _COLUMN_SPECS_BY_SCHEMA.get(schema, {}).get(table)
     if description is None:
-        # Backup programs such as mysqldump read this table, so tell them that a relay has no
-        # tables.
+        # Backup programs such as mysqldump read information_schema.files, so answer with an error
+        # which explains that a relay has no tables to back up.
         if (schema, table) == (INFORMATION_SCHEMA, "files"):
             raise relay_has_no_tables_error(f"SELECT from {schema}.{table}")
         if schema == INFORMATION_SCHEMA and table in _MOVED_TO_PERFORMANCE_SCHEMA:

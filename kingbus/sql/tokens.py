@@ -14,15 +14,19 @@ from kingbus.mysql.errors import MySQLError, syntax_error, work_limit_exceeded_e
 from kingbus.mysql.resultset import Value
 
 STATEMENT_CHARS_MAX: Final = 4 << 20
-"""The maximum length of a statement, which fits two GTID sets of 100,000 intervals. Parsing more
-would block the event loop.
+"""The maximum length of an SQL statement in characters, enough for two GTID sets of 100,000
+intervals each. Parsing a longer statement would block the event loop.
 """
 
 TOKENS_MAX: Final = 4096
-"""The maximum number of tokens in a statement. Connector/J's longest statement has about 200."""
+"""The maximum number of tokens in one SQL statement. For comparison, the longest statement that
+MySQL Connector/J sends has about 200 tokens.
+"""
 
 TOKENS_AND_SPACES_MAX: Final = 4 * TOKENS_MAX
-"""The limit for the total number of tokens, spaces and comments in a statement."""
+"""The maximum combined number of tokens, runs of white space and comments in one SQL statement,
+which bounds the tokenizer's work.
+"""
 
 ESCAPES_MAX: Final = 16_384
 """The maximum number of escapes in one string. Some drivers escape line ends, and a GTID set may
@@ -111,10 +115,11 @@ def unquote_string_literal(text: str) -> str:
 
 
 def _find_unescaped_string_end(sql: str, start: int) -> int:
-    """Return the end offset of the quoted string at `start` if it has no escapes, and 0 for any
-    other token.
+    """Return the offset just past the quoted SQL string that begins at `start`. Returns 0 if no
+    string begins there, or if the string contains escapes.
 
-    This shortcut is fast even for a GTID set of a megabyte.
+    This fast path avoids the tokenizer's regular expression for long literals, such as a GTID set
+    of a megabyte.
     """
     quote = sql[start]
     if quote not in "'\"":
@@ -196,7 +201,10 @@ def syntax_error_near(sql: str, position: int) -> MySQLError:
 
 
 class TokenReader:
-    """Reads the tokens of one statement. The `expect` methods raise error 1064."""
+    """A cursor over the tokens of one SQL statement, for the parsers. The `accept_*` methods
+    consume a token only if it matches; the `expect_*` methods raise MySQL's syntax error 1064 if it
+    does not.
+    """
 
     def __init__(self, sql: str) -> None:
         self.sql = sql

@@ -1,5 +1,5 @@
-"""Presents the users in mysql.user, information_schema.user_privileges, SHOW GRANTS and SHOW CREATE
-USER. The output has MySQL's format, but omits stored passwords.
+"""Presents the relay's user accounts through mysql.user, information_schema.user_privileges, SHOW
+GRANTS and SHOW CREATE USER. The output has MySQL's format, but omits stored passwords.
 """
 
 from collections.abc import Collection, Sequence
@@ -30,7 +30,9 @@ USER_TABLE_COLUMN_SPEC: Final = """
     password_lifetime:iu account_locked:e4! Create_role_priv:e4! Drop_role_priv:e4!
     Password_reuse_history:iu Password_reuse_time:iu Password_require_current:e4 User_attributes:j
 """
-"""The columns of mysql.user in MySQL 8 and 9, in the notation of `table_columns`."""
+"""The column definitions of the mysql.user table in MySQL 8 and 9, as NAME:TYPE strings for
+`parse_column_specs`.
+"""
 
 _PRIVILEGES_BY_COLUMN: Final = {
     "Process_priv": "PROCESS",
@@ -47,7 +49,10 @@ _DEFAULT_ACCOUNT_OPTIONS: Final = (
 
 
 def visible_users(session: Session) -> Sequence[ServerUser]:
-    """Return the users that the session's user may see. Only an administrator sees any."""
+    """Return the relay's user accounts that the logged-in user may list. The list is empty unless
+    the user is an administrator; an administrator of one replication channel sees only that
+    channel's accounts.
+    """
     if not has_any_right(session.rights, ADMIN):
         return []
     users = session.properties.administration.users()

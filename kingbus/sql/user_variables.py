@@ -1,9 +1,9 @@
-"""Stores the user variables of a connection, and interprets the variables that replicas set before
-a dump.
+"""Stores a connection's SQL user variables (@name), and interprets the variables that a replica
+sets before it requests the binlog.
 
-Replicas announce their checksum support, heartbeat period, UUID and MariaDB capability in user
-variables. Newer replicas set both the old and the new name of each variable; older replicas set
-only the old name.
+Replicas announce their checksum support, heartbeat period, UUID and MariaDB capability this way.
+Newer replicas set both the old and the new name of a variable (@slave_uuid and @replica_uuid);
+older replicas set only the old name.
 """
 
 from typing import Literal
@@ -26,18 +26,18 @@ a few dozen.
 """
 
 NAME_CHARS_MAX = 64
-"""MySQL's limit for the name of a user variable. The tokenizer cannot check it, because the @host
-of an account is the same kind of token.
+"""MySQL's maximum length for the name of a user variable (@name). The tokenizer cannot enforce this
+limit, because it cannot tell a variable from the @host part of an account name.
 """
 
 VALUE_BYTES_MAX = 1 << 20
-"""The maximum size of one variable's value. The longest value that real clients set is a MariaDB
-GTID position.
+"""The maximum size in bytes of one SQL user variable's value. The longest value that real clients
+set is a MariaDB GTID position.
 """
 
 VARIABLES_TOTAL_BYTES_MAX = 4 << 20
-"""The limit for the total size of one connection's variables, so that a thousand connections cannot
-fill the memory.
+"""The maximum total size in bytes of one connection's SQL user variables, so that even a thousand
+connections cannot exhaust the memory.
 """
 
 _HEARTBEAT_SECONDS_MIN = 0.001
@@ -63,14 +63,17 @@ class UserVariables:
 
     def get(self, name: str) -> Value:
         """Return a variable's value, or None if the variable was never set."""
-        # Return early for a name that is too long to exist, because lower-casing a huge name for
-        # every row would bypass the statement's work limit.
+        # A name this long cannot have been set, so return before lower-casing it. A query could
+        # otherwise burn CPU time by reading a huge variable name once per row.
         if len(name) > NAME_CHARS_MAX:
             return None
         return self._values.get(_normalize_variable_name(name))
 
     def set(self, name: str, value: Value) -> None:
-        """Set one variable. Raises error 3061, TooManyVariablesError and MemoryExceededError."""
+        """Set the SQL user variable @`name`. Raises MySQL error 3061 if the name is too long,
+        TooManyVariablesError if the connection's variables become too many or too large, and
+        MemoryExceededError if the shared memory budget is used up.
+        """
         if len(name) > NAME_CHARS_MAX:
             raise illegal_user_variable(name)
         key = _normalize_variable_name(name)
@@ -118,7 +121,9 @@ class UserVariables:
 
     @property
     def heartbeat_period_s(self) -> float | None:
-        """Seconds of silence after which the client wants a heartbeat; None for never."""
+        """The heartbeat period that the replica requested with @source_heartbeat_period, in
+        seconds, or None if the replica wants no heartbeat events.
+        """
         value = self.get("source_heartbeat_period")
         try:
             seconds = float(value or 0) / 1e9
@@ -140,17 +145,19 @@ class UserVariables:
 
     @property
     def uses_mariadb_dump_flags(self) -> bool:
-        """Whether the client uses MariaDB's meaning of the dump flags.
+        """Whether the flags of the client's COM_BINLOG_DUMP have MariaDB's meaning, which is
+        assumed if the client has set @mariadb_slave_capability.
 
-        pymysqlreplication sets the capability for every server, except with a MySQL GTID dump, and
-        never sets the flag with two meanings (0x0002).
+        The library pymysqlreplication also sets that variable for MySQL servers (unless it uses
+        MySQL GTIDs). That is harmless, because the library never sends 0x0002, the flag whose
+        meaning differs.
         """
         return self.get("mariadb_slave_capability") is not None
 
     @property
     def mariadb_capability(self) -> int:
-        """The client's level of support for MariaDB's event types, from 0 to 4; see
-        `mariadb_compat`.
+        """The value of @mariadb_slave_capability, from 0 to 4, with which a replica says which
+        MariaDB-specific binlog event types it understands; see `mariadb_compat`.
         """
         try:
             return max(0, int(str(self.get("mariadb_slave_capability") or 0)))
@@ -159,17 +166,19 @@ class UserVariables:
 
     @property
     def mariadb_position(self) -> str | None:
-        """The GTID position of a MariaDB replica; None if it does not use GTIDs.
+        """The GTID position from which a MariaDB replica wants to replicate (@slave_connect_state),
+        or None if the replica does not use GTIDs.
 
-        Raises error 1236 for a position in too many domains.
+        Raises MySQL error 1236 if the position lists too many replication domains.
         """
         return self._read_gtid_position_variable("slave_connect_state")
 
     @property
     def mariadb_until(self) -> str | None:
-        """The GTID position at which a MariaDB replica wants to stop; None for no end.
+        """The GTID position at which a MariaDB replica wants to stop (@slave_until_gtid, from START
+        SLAVE UNTIL), or None if there is none.
 
-        Raises error 1236 for a position in too many domains.
+        Raises MySQL error 1236 if the position lists too many replication domains.
         """
         return self._read_gtid_position_variable("slave_until_gtid")
 

@@ -20,5 +20,7 @@ def account_key(name: str, host: str = ANY_HOST) -> str:
 
 
 def get_user_account_key(user: User) -> str:
-    """Return the `account_key` of a stored user."""
+    """Return the key, made of user name and host pattern, under which this account is stored in the
+    replicated state.
+    """
     return account_key(user.name, user.host)

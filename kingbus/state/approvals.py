@@ -44,10 +44,12 @@ def update_approved_addresses(
     drop: Collection[str] = (),
     stores_list: bool = False,
 ) -> None:
-    """Add and drop addresses at which guards (the automatic failover processes) may log in.
+    """Edit the list of database addresses at which the automatic failover processes (`kingbus
+    guard`) may log in.
 
-    This modifies `choice`, which must therefore be a copy. The explicit list is stored only if it
-    changes, or if `stores_list` is set.
+    The list is changed in place in `choice`, so pass a copy. By default every known server's
+    address is implicitly approved; an explicit list is written only if the addresses change, or if
+    `stores_list` is set.
     """
     before = approved_addresses(choice, config)
     after = [each for each in dict.fromkeys([*before, *add]) if each not in drop]

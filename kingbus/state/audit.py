@@ -1,4 +1,6 @@
-"""The newest lines of the audit log, which records who changed what. Every member holds them."""
+"""Keeps the newest lines of the audit log, which records who changed the cluster's configuration,
+in the state that Raft replicates to every node.
+"""
 
 from typing import TYPE_CHECKING, Final
 

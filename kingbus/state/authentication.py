@@ -1,8 +1,9 @@
-"""Decides whether the cluster requires credentials, from what its members have announced.
+"""Decides whether the cluster requires clients to log in. Each node publishes in the Raft log
+whether its own configuration file requires a login.
 
-The cluster requires credentials while any member's configuration does. Removing a member never
-turns authentication off: its announcement stays in force until a remaining member that requires
-credentials has replaced it.
+A login is required as long as any node's configuration requires one. Removing a node never turns
+authentication off: the removed node's setting stays in force until a remaining node that requires a
+login supersedes it.
 """
 
 from collections.abc import Container, Mapping
@@ -19,10 +20,11 @@ node's configuration requires clients to log in.
 def cluster_authentication(
     members: Mapping[int, MemberAttributes], present: Container[int]
 ) -> Authentication:
-    """Return the cluster's authentication requirement, which applies to members without an `auth`
-    section.
+    """Return whether clients must log in, and with which tokens, according to the settings that the
+    cluster's nodes have published. A node whose configuration file has no `auth` section uses this
+    result.
 
-    `members` includes removed members; `present` holds the ids of the current members.
+    `members` includes removed nodes; `present` holds the ids of the current nodes.
     """
     replaced = {each for member in members.values() for each in member.authentication.replaces}
     requiring = [each for each in _members_requiring_login(members) if each not in replaced]

@@ -1,4 +1,6 @@
-"""Applies the command that registers or forgets a backup."""
+"""Applies the Raft log command that adds a database backup to the cluster's list of backups, or
+removes a backup from that list.
+"""
 
 from kingbus.binlog.gtid import MalformedGtidSetError
 from kingbus.pb.command_pb2 import BackupNote

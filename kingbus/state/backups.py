@@ -1,7 +1,9 @@
-"""Defines registered backups, their limits and how they are stored.
+"""Defines the record of a database backup that an operator has registered with kingbus, and the
+limits on such records.
 
-The archive keeps every file that a registered backup needs; `archive/keep_policy.py` decides which
-files those are. Only the state of channel 0 has backups, because only that channel has an archive.
+The binlog archive keeps every file that is needed to roll a registered backup forward; see
+`archive/keep_policy.py`. Only the default replication channel (number 0) has an archive, and
+therefore backups.
 """
 
 import re
@@ -15,14 +17,14 @@ from kingbus.pb.command_pb2 import BackupNote
 BACKUP_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/+-]{0,63}")
 BACKUPS_MAX: Final = 1000
 BACKUPS_BYTES_MAX: Final = 4 << 20
-"""The maximum total size of the GTID sets of all registered backups. The size is limited because
-every saved copy of the relay state contains these sets.
+"""The maximum total size in bytes of the GTID sets of all database backups registered with kingbus.
+The size is limited because these sets are written again whenever the replicated state is saved.
 """
 
 
 class Backup(NamedTuple):
-    """A registered backup: the GTIDs that it contains, and its registration time in seconds since
-    1970.
+    """A database backup that an operator has registered with kingbus: the GTIDs that the backup
+    contains, and the Unix time of the registration.
     """
 
     gtids: GtidSet

@@ -24,8 +24,8 @@ GTID_NUMBER_MAX: Final = (1 << 63) - 2
 PACKET_HEADER_BYTES: Final = 4
 NUMPY_DECODE_THRESHOLD_ITEMS: Final = 64
 Uint32Values: TypeAlias = "tuple[int, ...] | NDArray[np.uint32]"
-# This limit is far above the size of any Raft log entry, and keeps sums of offsets from
-# overflowing.
+# The upper bound for a packet offset within a batch of binlog events. The bound is far above the
+# size of any Raft log entry, and keeps 32-bit sums of offsets from overflowing.
 PACKETS_BYTES_MAX: Final = 1 << 30
 
 
@@ -45,9 +45,8 @@ def find_batch_error(
 
 
 def find_source_skip_error(state: RelayStateData, skip: SourceSkip) -> str:
-    """Validate a command that records a range of binlog positions which the source did not send.
-
-    Returns the first reason to ignore the command, or "" if it is valid.
+    """Validate a Raft log command which says that the source skipped a range of positions in its
+    binlog file. Returns the first reason to ignore the command, or "" if the command is valid.
     """
     if reason := _find_session_error(state, skip):
         return reason
@@ -116,8 +115,8 @@ def _find_packet_offset_error(meta: EventBatch, packet_bytes: int) -> str:
 
 
 def _decode_uint32_array(encoded: bytes) -> Uint32Values:
-    """Decode little-endian u32 values, with numpy only if there are enough to outweigh its
-    overhead.
+    """Decode an array of little-endian unsigned 32-bit integers. Short arrays are decoded with
+    `struct`, because numpy's overhead per call pays off only for long arrays.
     """
     count = len(encoded) // 4
     return (
@@ -131,7 +130,8 @@ def _is_increasing(numbers: Uint32Values, more_than: int) -> bool:
     """Return whether each number exceeds its predecessor by more than `more_than`."""
     if isinstance(numbers, tuple):
         return all(low + more_than < high for low, high in pairwise(numbers))
-    # Compare neighbours instead of subtracting them, because unsigned numbers would wrap around.
+    # Compare adjacent array elements instead of subtracting them, because a negative difference of
+    # unsigned numbers would wrap around.
     return bool((numbers[:-1] + np.uint32(more_than) < numbers[1:]).all())
 
 

@@ -53,8 +53,9 @@ def _find_first_transaction_packet(meta: EventBatch, packets: int) -> int:
 
 
 def add_sendfile_fields(row: BatchRow, meta: EventBatch) -> None:
-    """Add to a batch's database row the fields that allow its binlog events to be sent to a replica
-    straight from disk, without being read.
+    """Add to the RocksDB metadata of a batch of binlog events its first packet sequence number,
+    last timestamp and last GTID. With these fields the batch can be sent to a replica straight from
+    disk, without being parsed.
     """
     row.first_sequence = meta.first_sequence & 0xFF
     row.last_time = meta.last_time

@@ -17,8 +17,9 @@ from kingbus.pb.command_pb2 import ReceiverSession
 
 GTIDS_BY_POSITION_KEY: Final = "gtids_by_position"
 MIN_VERSION_FOR_GTID_MODE_CHANGE: Final = 9
-"""The first command version in which a relay can change from replicating by binlog position to
-GTIDs. Earlier nodes would neither keep nor check the set of GTIDs that were received by position.
+"""The lowest format version of Raft log commands in which the relay can switch from replicating by
+binlog position to replicating by GTID. Older nodes would not remember which GTIDs were received
+before the switch.
 """
 
 
@@ -32,10 +33,10 @@ def gtids_by_position(source: ReceiverSession | None) -> GtidSet:
 
 
 def settings_for_next_connection(source: ReceiverSession | None) -> dict[str, str]:
-    """Return the settings that the next connection to the source must take over from this one.
+    """Return the stored settings that must be carried over when the relay reconnects to the source.
 
-    The only such setting is the set of GTIDs that were received by binlog position, before the
-    relay changed to GTID mode.
+    The only such setting is the set of GTIDs that the relay received while it replicated by binlog
+    position, before it switched to GTID auto-positioning.
     """
     if source is None or GTIDS_BY_POSITION_KEY not in source.variables:
         return {}

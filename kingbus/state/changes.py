@@ -17,11 +17,12 @@ ALREADY_APPLIED: Final = "already applied"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadableBinlogEnd:
-    """The end of the last complete transaction, which replicas must not read past. It lies after
-    the first `packets` packets of Raft log entry `index`.
+    """The position up to which replicas may read the relay's binlog: the end of the last complete
+    transaction.
 
-    `file` is the ordinal of the binlog file, and `position` the end of the last visible event in
-    it. On an empty relay all numbers are 0 and all names are empty.
+    In the Raft log, the position lies after the first `packets` MySQL packets of entry `index`. In
+    the binlog, it is offset `position` of the file with the sequence number `file`. On an empty
+    relay all numbers are 0 and all names are empty.
     """
 
     index: int = 0
@@ -58,8 +59,8 @@ class CommandResult:
     checkpoint: bool = False
     should_save_state_soon: bool = False
     removed_channel: Channel | None = None
-    """The replication channel that the command removed, whose stored data must all be deleted, or
-    None.
+    """The replication channel that the applied Raft log command removed, or None. The caller must
+    delete all stored data of that channel.
     """
     start: tuple[int, StateRecord] | None = None
     """If the command began a new binlog file, this is the file's sequence number and the relay

@@ -27,13 +27,17 @@ REASON_NAMED_BY_OPERATOR: Final = "named"
 address first in the list of source addresses.
 """
 REASON_FAILOVER: Final = "failover"
-"""The server became the source because an operator failed over to it."""
+"""The reason recorded when a server became the replication source because an operator ordered a
+failover to that server.
+"""
 REASON_SERVER_PROMOTED: Final = "promoted"
-"""The server became the source because it was promoted while the previous source was lost or
-read-only.
+"""The reason recorded when a server became the replication source because it was promoted to
+primary while the previous source was unreachable or read-only.
 """
 REASON_ADDRESS_REASSIGNED: Final = "moved"
-"""The server became the source because the source's address now leads to it."""
+"""The reason recorded when a different server became the replication source because that server now
+answers at the old source's network address.
+"""
 REASON_EQUIVALENT_PEER: Final = "peer"
 """The reason recorded when the relay switched to an interchangeable source: another member of the
 same replication group, or another replica.
@@ -46,8 +50,8 @@ each record may need a binlog dump from that server.
 """
 RESTORED_SERVER_RECORDS_MAX: Final = 32
 FORMER_SOURCES_MAX: Final = 32
-"""The maximum number of former sources that are remembered. Older ones lack so many transactions
-that they could never be chosen again.
+"""The maximum number of former replication sources that the cluster remembers. A server that was
+replaced even longer ago lacks too many transactions to become the source again.
 """
 
 _FIELDS_RESET_ON_NEW_SOURCE: Final = (
@@ -59,8 +63,8 @@ _FIELDS_RESET_ON_NEW_SOURCE: Final = (
     "retired",
     "promotion",
 )
-"""The fields of a `SourceChoice` (the record of which server is the source) that are reset or
-rebuilt when the source changes. All other fields are carried over.
+"""The fields of `SourceChoice`, the cluster's record of its replication source, that are reset or
+rebuilt when another server becomes the source. All other fields are carried over.
 """
 _MARIADB_UUID_PATTERN: Final = re.compile(r"mariadb-server-(\d+)")
 
@@ -113,11 +117,11 @@ def primary_evidence(choice: SourceChoice, last_gtid: str) -> str:
 def derive_source_record(
     config: SourceConfig, source: ReceiverSession | None, *, has_session: bool
 ) -> SourceChoice:
-    """Derive the record of which server is the source from the configuration and the last
-    connection.
+    """Build the cluster's first record of which database server is the replication source, from the
+    configured addresses and the relay's last connection to a source.
 
-    This is for a Raft log that has no such record, because the log is new or was written by version
-    0.2.0.
+    This is needed when the Raft log has no such record yet, because the log is new or was written
+    by kingbus 0.2.0.
     """
     first = config.addresses[0] if config.addresses else ""
     choice = SourceChoice(
@@ -130,8 +134,8 @@ def derive_source_record(
 
 
 def copy_with_next_revision(choice: SourceChoice) -> SourceChoice:
-    """Copy the record of which server is the source and increment its revision number, so that the
-    caller can modify and propose the copy.
+    """Return a copy of `choice`, the cluster's record of its replication source, with the revision
+    number incremented. The caller edits the copy and then proposes it through Raft.
     """
     following = SourceChoice()
     following.CopyFrom(choice)
@@ -185,11 +189,11 @@ def update_source_for_new_config(
     now: SourceConfig,
     source: ReceiverSession | None = None,
 ) -> SourceChoice:
-    """Return the record of which server is the source, as it must be once the configuration `now`
-    replaces `before`.
+    """Return the cluster's record of its replication source, updated for a change of the source
+    configuration from `before` to `now`.
 
-    An operator selects a server by putting its address first, or by removing the current source's
-    address. `source` describes the last connection to a source.
+    The source changes if the operator has put another address first in the list, or has removed the
+    current source's address. `source` describes the relay's last connection to a source.
     """
     if choice.is_safe and not now.semi_sync:
         choice = copy_with_next_revision(choice)
@@ -252,8 +256,9 @@ def encode_optional_gtid_set(gtids: GtidSet) -> bytes:
 
 
 def find_source_choice_error(present: SourceChoice | None, choice: SourceChoice) -> str:
-    """Validate a proposed record of which server is the source. Returns why the record is ignored,
-    or "" if it is valid.
+    """Validate `choice`, a new revision of the cluster's record of its replication source, against
+    the stored revision `present`. Returns the reason to ignore the new revision, or "" if it is
+    valid.
     """
     number = 1 if present is None else present.number + 1
     if choice.number != number:

@@ -39,8 +39,9 @@ MIN_VERSION_FOR_TABLE_WILDCARDS: Final = 16
 or use wildcards other than `DB.*`.
 """
 MIN_VERSION_FOR_FAILOVER_PRIORITY: Final = 16
-"""The first command version that stores the addresses approved for automatic failover, the
-priorities of failover candidates, and whether a source still waits to be made writable.
+"""The lowest format version of Raft log commands that can store the addresses approved for
+automatic failover, the priorities of failover candidates, and whether a source still waits to be
+made writable.
 """
 MIN_VERSION_FOR_SUSPECT_SERVERS: Final = 16
 """The lowest format version of Raft log commands that can record why a database server's rows may
@@ -55,50 +56,64 @@ MIN_VERSION_FOR_INSTANCE_LIST: Final = 15
 their roles, and maintenance periods.
 """
 MIN_VERSION_FOR_SEGMENT_COPY: Final = 15
-"""The first version in which a node can read Raft log segments that were copied from another node.
-No command requires this version.
+"""The lowest format version that a node must support in order to read Raft log segment files copied
+from another node. The number only signals this ability; no log command needs it.
 """
 MIN_VERSION_FOR_SKIPPED_RANGES: Final = 14
-"""The first command version that can record a range of binlog positions which the source did not
-send, before any event follows that range.
+"""The lowest format version of Raft log commands that can record that the source skipped a range of
+binlog positions, even before the next event has arrived.
 """
 MIN_VERSION_FOR_PROMOTIONS: Final = 13
-"""The first command version that records promotions, and whether semi-sync protects commits."""
+"""The lowest format version of Raft log commands that can record the promotion of a replica to be
+the source, and whether semi-sync protects the source's commits.
+"""
 MIN_VERSION_FOR_EMPTY_TRANSACTIONS: Final = 13
-"""The first command version in which a point-in-time recovery can replace unwanted transactions
-with empty transactions.
+"""The lowest format version of Raft log commands with which a point-in-time recovery can replace
+unwanted transactions with empty transactions.
 """
 MIN_VERSION_FOR_PACKED_SEGMENTS: Final = 12
-"""The first version in which a node can read Raft log segments that were rewritten in compact
-(packed) form. No command requires this version.
+"""The lowest format version that a node must support in order to read compressed ("packed") Raft
+log segment files. The number only signals this ability; no log command needs it.
 """
 MIN_VERSION_FOR_CLUSTER_IDENTITY: Final = 11
-"""The first command version that gives a new cluster a random identity."""
+"""The lowest format version of Raft log commands that can store the random number from which a new
+cluster derives its MySQL server ids and UUIDs.
+"""
 MIN_VERSION_FOR_ADVERTISED_ADDRESS: Final = 7
-"""The first command version that stores the addresses at which replicas reach each kingbus node."""
+"""The lowest format version of Raft log commands that can store the addresses at which replicas
+reach each kingbus node.
+"""
 MIN_VERSION_FOR_GROUP_REPLICATION: Final = 10
-"""The first command version that stores which member of a MySQL replication group the relay pulls
-from.
+"""The lowest format version of Raft log commands that can store from which member of a MySQL Group
+Replication group the relay replicates.
 """
 MIN_VERSION_FOR_EVENT_JOURNAL: Final = 9
-"""The first command version that can store lines of the cluster's event journal."""
+"""The lowest format version of Raft log commands that can store lines of the cluster's journal, its
+history of notable events.
+"""
 MIN_VERSION_FOR_PROBLEM_CODES: Final = 11
-"""The first command version in which lines of the cluster's event journal carry a problem code."""
+"""The lowest format version of Raft log commands in which a line of the cluster's event journal can
+carry a code that identifies the kind of problem.
+"""
 MIN_VERSION_FOR_SOURCE_RECORD: Final = 11
-"""The first command version that records in the log which server is the source."""
+"""The lowest format version of Raft log commands that can record which database server is the
+replication source.
+"""
 MIN_VERSION_FOR_FILES_BEFORE_GAP: Final = 11
-"""The first command version that keeps the binlog files before an accepted GTID gap."""
+"""The lowest format version of Raft log commands with which the relay keeps its older binlog files
+after an operator has accepted that some transactions are missing.
+"""
 MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS: Final = 11
-"""The first command version that serves a MariaDB domain whose sequence numbers do not always
-increase.
+"""The lowest format version of Raft log commands that supports a MariaDB replication domain whose
+GTID sequence numbers sometimes go backwards.
 """
 MIN_VERSION_FOR_TRIAL_RESTORE: Final = 11
-"""The first command version that can mark a cluster as a trial, restored from an archive only to
-test the restore.
+"""The lowest format version of Raft log commands that can mark a cluster as having been restored
+from the binlog archive only as a test.
 """
 MIN_VERSION_FOR_USER_TABLE_FILTER: Final = 11
-"""The first command version that stores a user's table filter and the user's account at the
-source.
+"""The lowest format version of Raft log commands that can limit a kingbus user to certain tables,
+and store the account that the user has on the source server.
 """
 LENGTH_PREFIX_BYTES: Final = 4
 # A Raft log command above this size must be corrupt. The largest real command describes 16 MiB of
@@ -124,7 +139,9 @@ class UnknownCommandVersionError(KingbusError):
 
 
 def min_version_for_journal(lines: Iterable[JournalLine]) -> int:
-    """Return the lowest command version that understands all of these journal lines."""
+    """Return the lowest format version of Raft log commands that can store these lines of the
+    cluster's event journal.
+    """
     return (
         MIN_VERSION_FOR_PROBLEM_CODES
         if any(each.code for each in lines)
@@ -133,10 +150,10 @@ def min_version_for_journal(lines: Iterable[JournalLine]) -> int:
 
 
 def version_needed(command: Command) -> int:
-    """Return the lowest command version that understands every part of the command.
+    """Return the lowest format version that can store every field of this Raft log command.
 
-    Commands are written with the oldest possible version, so that a cluster whose members run two
-    versions keeps working.
+    Commands are written in the oldest possible format, so that a cluster keeps working during a
+    rolling upgrade.
     """
     if command.event_batch.falls:
         return MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS
@@ -238,8 +255,9 @@ def min_version_for_message(part: Message) -> int:
 
 
 def min_version_for_source_choice(choice: SourceChoice) -> int:
-    """Return the lowest command format version that can store this record of the source. Nodes of
-    older versions would drop some of its fields.
+    """Return the lowest format version of Raft log commands that can store all fields set in
+    `choice`, the cluster's record of its replication source. An older node would drop the fields
+    that it does not know.
     """
     if any(has_wildcards_or_exclusions(server.tables) for server in choice.filtered):
         return MIN_VERSION_FOR_TABLE_WILDCARDS
@@ -277,8 +295,8 @@ def min_version_for_user(user: User) -> int:
 
 
 def downgrade_session(session: ReceiverSession) -> None:
-    """Clear the newer fields of the record of a connection to the source, so that nodes of command
-    version 1 can store the record.
+    """Clear the newer fields of `session`, the Raft log record of one connection to the source, so
+    that nodes which know only format version 1 can apply the record.
     """
     session.ClearField("variables")
     session.ClearField("gtid_mode")
@@ -303,7 +321,7 @@ def encode(command: Command, packets: BytesLike = b"") -> bytes:
 
 
 def get_command_channel(command: Command) -> int:
-    """Return the number of the replication channel that a Raft log command is for. The number is 0
+    """Return the number of the replication channel to which a Raft log command applies. Returns 0
     for the default channel and for cluster-wide commands.
     """
     match command.WhichOneof("kind"):
@@ -366,12 +384,11 @@ def head_bytes(data: bytes) -> int:
 
 
 def try_decode_event_batch(data: BytesLike) -> tuple[EventBatch, memoryview] | None:
-    """Decode a Raft log entry as a batch of binlog events and its packets, for the fast path that
-    applies one small entry.
+    """Decode a Raft log entry into the metadata of a batch of binlog events and the batch's MySQL
+    packets. This is the fast path for small entries.
 
-    Returns None if there are no packets or if `decode` would raise; the caller then falls back to
-    `decode`. A command of another kind gives an empty batch, which matches no connection to the
-    source.
+    Returns None if the entry has no packets or is invalid; the caller then falls back to `decode`.
+    A command of another kind yields empty metadata, which the caller's later checks reject.
     """
     view = memoryview(data)
     end = LENGTH_PREFIX_BYTES + int.from_bytes(view[:LENGTH_PREFIX_BYTES], "little")
@@ -385,10 +402,11 @@ def try_decode_event_batch(data: BytesLike) -> tuple[EventBatch, memoryview] | N
 
 
 def decode(data: BytesLike) -> tuple[Command, memoryview]:
-    """Decode an entry's data into its command and a view of the packets that follow it.
+    """Decode the data of a Raft log entry into its protobuf command and a view of the MySQL packets
+    that follow the command.
 
-    Raises MalformedCommandError if the data is not a command, and UnknownCommandVersionError for a
-    command of a later version, which must not be skipped.
+    Raises MalformedCommandError if the data is not a command, and UnknownCommandVersionError if a
+    newer kingbus version wrote the command, which must not be skipped.
     """
     body, packets_offset = split_entry_data(data)
     command = Command()

@@ -1,4 +1,5 @@
-"""Commands that configure the cluster: members, listeners, users, channels, key and certificate.
+"""Applies the Raft log commands that configure the cluster: node attributes, listening addresses,
+users, replication channels, the cluster's key and the TLS certificate.
 
 A function that can refuse a command returns the reason, or "" if it applied the command.
 """
@@ -32,12 +33,12 @@ CHANNEL_NAME_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
 CHANNEL_NAME_IN_WORDS: Final = (
     "1 to 32 of a to z, 0 to 9, - and _, beginning with a letter or digit"
 )
-"""The rule for a replication channel's name, as worded in error messages. Such names work in SQL,
-which ignores case, and in a URL without quoting.
+"""The rule for a replication channel's name, as worded in error messages. The characters are
+limited so that a name works in case-insensitive SQL and needs no escaping in a URL.
 """
 REMOVED_CHANNEL_NAMES_MAX: Final = 100
-"""At most this many names of removed replication channels are remembered, because the state stored
-for each binlog file contains the names.
+"""The maximum number of names of removed replication channels that the cluster remembers. The list
+must stay short because it is saved again with every binlog file.
 """
 
 

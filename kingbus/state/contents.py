@@ -43,13 +43,14 @@ from kingbus.state.used_names import SourceFileCreationTimes, UsedBinlogNames
 
 FIRST_EVENT_POSITION: Final = 4  # A binlog file's first event follows its magic number.
 STATE_SAVE_THROTTLE_ITEMS: Final = 256
-"""While the relay state holds at most this many file names, users and GTID intervals, it is saved
-for each new binlog file and each change of users. Above this number it is saved proportionally less
-often, because each saved copy contains all those items.
+"""A threshold for the number of file names, users and GTID intervals in the replicated state. Below
+it, the state is saved to disk for every new binlog file and every change of users. Above it, the
+state is saved proportionally less often, because each save writes all those items.
 """
 LISTED_FILE_NAMES_MAX: Final = 1000
-"""Up to this many binlog files, the stored state lists each name, which older versions can read.
-Beyond that it lists runs of consecutive names, as soon as every member understands runs.
+"""The number of binlog file names up to which the saved state lists each name, a format that older
+kingbus versions can read. Beyond this number, names are saved as ranges (binlog.000001 to
+binlog.001500), once all nodes support that format.
 """
 
 
@@ -69,8 +70,9 @@ class RelayStateData:
         """
         self.purged = GtidSet()
         self.files: list[FileRow] = []
-        """The metadata of the stored binlog files, oldest first. To save memory, the files between
-        the first and the open file may lack their GTID sets; use `previous_gtids` to get them.
+        """The metadata of the stored binlog files, oldest first. To save memory, the GTID sets of
+        all but the first and last file may be moved out and compressed; read them with
+        `previous_gtids`.
         """
         self.visible = ReadableBinlogEnd()
         self.session = 0
@@ -96,19 +98,20 @@ class RelayStateData:
         modified: each change installs a new mapping.
         """
         self.drawn_identity = 0
-        """The random number from which the cluster's server ids and UUIDs are derived, or 0 to use
-        the cluster id. Only the default replication channel's state has this number.
+        """The random number from which the cluster derives the MySQL server ids and UUIDs that it
+        presents, or 0 to derive them from the cluster id. Set only in the state of the default
+        replication channel.
         """
         self.cluster_key: ClusterKey | None = None
         self.server_certificate: ServerCertificate | None = None
         self.peer_tls: PeerTls | None = None
         self.backups: Mapping[str, Backup] = {}
-        """The registered backups by name. Only the default replication channel's state has them,
-        and each change replaces the mapping with a new object.
+        """The database backups that operators have registered, by name. Set only in the state of
+        the default replication channel. The mapping is replaced on each change, never modified.
         """
         self.join_tokens: Mapping[str, JoinToken] = {}
-        """The tokens that let new nodes join the cluster, by id. Only the default replication
-        channel's state has them, and each change replaces the mapping with a new object.
+        """The tokens that let new nodes join the cluster, by token id. Set only in the state of the
+        default replication channel. The mapping is replaced on each change, never modified.
         """
         self.audit: Sequence[AuditLine] = ()
         """The newest lines of the audit log. Only the default replication channel's state has these
@@ -116,12 +119,12 @@ class RelayStateData:
         that joined later may have fewer lines for a while.
         """
         self.journal: Sequence[JournalLine] = ()
-        """The newest lines of the cluster's event journal. Only the default replication channel's
-        state has them, and they are not part of the state's hash.
+        """The newest lines of the cluster's history of notable events. Set only in the state of the
+        default replication channel, and left out of the hash with which nodes compare their states.
         """
         self.channels: Mapping[str, int] = {}
-        """The number of each named replication channel, in order of creation. Only the default
-        channel's state has this mapping, and each change replaces it with a new object.
+        """Maps the name of each replication channel to its number, in order of creation. Set only
+        in the state of the default channel. The mapping is replaced on each change, never modified.
         """
         self.removed_channels: RemovedChannels | None = None
         """The names of removed replication channels and the highest channel number ever used, or
@@ -135,8 +138,8 @@ class RelayStateData:
         treated like the first file of a new source.
         """
         self.gap_keeps_files = False
-        """Whether the binlog files from before a GTID gap are kept after an operator has accepted
-        the gap; see `gaps.py`.
+        """Whether the older binlog files are kept after an operator has accepted that the relay
+        will never receive certain transactions (`accepted_gap`); see `gaps.py`.
         """
         self.differing = DivergedSources()
         """The source servers whose transactions conflict with those that the relay has stored. The
@@ -151,16 +154,19 @@ class RelayStateData:
         self.list_changes = ConfigChangeHistory()
         self.names_used = UsedBinlogNames()
         self.packs_names = False
-        """Whether the saved state stores past binlog file names as ranges of consecutive numbers,
-        instead of name by name.
+        """Whether the names of past binlog files are saved to disk as ranges (binlog.000001 to
+        binlog.000900) instead of one by one.
         """
-        # This maps each stored binlog file's name, as replicas see it, to the file's ordinal.
+        # Maps the name under which replicas see each stored binlog file to the file's sequence
+        # number in the relay.
         self.ordinals: dict[str, int] = {}
         self._rising_names = MonotonicFileNames(self.names_used)
 
     @property
     def is_empty(self) -> bool:
-        """Whether the relay has never had a binlog file. It may still have an initial GTID set."""
+        """Whether the relay has never received a binlog file. Its executed GTID set may still be
+        non-empty, if replication is to start from a given set.
+        """
         return not self.names_used.count
 
     @property
@@ -197,17 +203,20 @@ class RelayStateData:
 
     @property
     def gtids_skipped_by_recovery(self) -> GtidSet:
-        """The GTIDs that a point-in-time recovery of the source has skipped. The source counts them
-        as executed without having applied them, and they are part of `accepted_lost_gtids`.
+        """The GTIDs of the transactions that were deliberately left out when the source was
+        restored by a point-in-time recovery. The source lists them as executed without having their
+        changes. They are a subset of `accepted_lost_gtids`.
         """
         return GtidSet() if self.choice is None else decode_optional_gtid_set(self.choice.left_out)
 
     @property
     def possibly_skipped_gtids(self) -> GtidSet:
-        """The GTIDs that a point-in-time recovery of the source may have skipped.
+        """The GTIDs of the transactions that may have been deliberately left out when the source
+        was restored by a point-in-time recovery.
 
-        Besides `gtids_skipped_by_recovery`, these are all GTIDs that a restored archive lists as
-        lost on the source, because an archive does not record the reason.
+        If this cluster was restored from a binlog archive, the set includes all transactions that
+        the archive lists as lost by the source, because the archive does not say why they were
+        lost.
         """
         return self.gtids_skipped_by_recovery.union(self.restored_given_up)
 
@@ -220,8 +229,8 @@ class RelayStateData:
 
     @property
     def mariadb_gtids_before_last_file(self) -> GtidSet:
-        """The GTIDs that a MariaDB source had before the newest file, including those from before
-        the relay began.
+        """The GTIDs that a MariaDB source had executed when the newest stored binlog file began,
+        including transactions from before the relay started replicating. Empty for a MySQL source.
         """
         return decode_optional_gtid_set(
             self.files[-1].start.previous_gtids if self.flavor == MARIADB else b""
@@ -229,8 +238,9 @@ class RelayStateData:
 
     @property
     def mariadb_resume_position(self) -> MariadbGtidPosition:
-        """The GTID position after which a MariaDB source is asked to continue. It excludes
-        transactions that the source has lost, if an operator has accepted the loss.
+        """The GTID position that the relay sends when it reconnects to a MariaDB source. If an
+        operator has accepted that the source lost transactions which the relay has, the position
+        lies before those transactions.
         """
         return rewind_before_lost_gtids(
             self.mariadb_position,
@@ -254,8 +264,8 @@ class RelayStateData:
 
     @property
     def has_file_of_current_source(self) -> bool:
-        """Whether the newest stored binlog file belongs to the current epoch (the files received
-        since the last change of source).
+        """Whether the newest stored binlog file belongs to the source's current series of files
+        (epoch), and not to a series from before a change of source.
         """
         return bool(self.files) and self.files[-1].epoch == self.epoch
 
@@ -266,7 +276,9 @@ class RelayStateData:
 
     @property
     def next_batch_position(self) -> int:
-        """The binlog position at which the next events received for the open file must begin."""
+        """The position in the current binlog file at which the next batch of events from the source
+        must begin.
+        """
         opened = self.open_transaction
         return self.visible.position if opened is None else opened.end_position
 
@@ -287,16 +299,17 @@ class RelayStateData:
         return "" if run is None else format_gtid(run.uuid, run.tag, run.last)
 
     def file(self, ordinal: int) -> FileRow | None:
-        """Return the row of the binlog file with this ordinal, or None if the file is not
-        stored.
+        """Return the metadata of the binlog file with this sequence number (the relay counts its
+        files from 1), or None if the file is not stored.
         """
         place = ordinal - self.first_file
         return self.files[place] if 0 <= place < len(self.files) else None
 
     def previous_gtids(self, row: FileRow) -> bytes:
-        """Return the encoded GTID set that was executed when the binlog file `row` began.
+        """Return the encoded set of GTIDs that had been executed when the binlog file described by
+        `row` began.
 
-        The result may be empty if the file has been purged since `row` was taken from `files`.
+        The result may be empty if the file has been purged since the caller looked up `row`.
         """
         return self.packed_sets.previous_gtids(self._current_row(row))
 
@@ -307,8 +320,9 @@ class RelayStateData:
         return self.packed_sets.restore_row_gtid_sets(self._current_row(row))
 
     def _current_row(self, row: FileRow) -> FileRow:
-        """Look up a binlog file's metadata again if `row` lacks its GTID sets, because the sets may
-        have been decompressed into a new row since.
+        """Return up-to-date metadata for the binlog file described by `row`. If the GTID sets of
+        `row` were moved out to save memory, the file is looked up again, because a newer metadata
+        object may contain the sets.
         """
         return row if row.previous_gtids else self.file(row.ordinal) or row
 
@@ -319,21 +333,23 @@ class RelayStateData:
         return self._rising_names
 
     def find_file_by_name(self, served_name: str) -> FileRow | None:
-        """Find a stored binlog file by the name that replicas see, or else by its renumbered name
-        for CDC clients (see `monotonic_file_names`).
+        """Return the metadata of the stored binlog file that clients know as `served_name`, or None
+        if there is no such file.
 
-        Returns None if no stored file has that name.
+        Both the name shown to replicas and the renumbered name shown to change data capture clients
+        (`monotonic_file_names`) are accepted.
         """
         return self.file(
             self.ordinals.get(served_name) or self.monotonic_file_names.ordinal(served_name)
         )
 
     def get_next_served_file_name(self, file: FileRow, name: str) -> str:
-        """Return the name under which replicas will see the binlog file after `file`, for the
-        ROTATE event at the end of `file`.
+        """Return the file name to put into the ROTATE event at the end of the binlog file `file`.
+        `name` is the source's name for the next file; the result may add a prefix to keep names
+        unique.
 
-        The result never changes, even if the next file never arrives: a ROTATE with a longer name
-        would move all later positions for anyone who reads the file again.
+        The result never changes, even if the next file never arrives, because a ROTATE event of
+        another length would shift binlog positions for a client that reads the file again.
         """
         following = self.file(file.ordinal + 1)
         if following is not None and (following.epoch, following.name) == (file.epoch, name):
@@ -343,11 +359,11 @@ class RelayStateData:
     def choose_unique_file_name(
         self, epoch: int, name: str, *, after: int, prefixed: bool = False
     ) -> str:
-        """Choose a unique name under which replicas see the source's binlog file `name`, which
-        follows the file with the ordinal `after`.
+        """Choose the unique name under which replicas will see the source's binlog file `name`.
+        `after` is the sequence number of the preceding file.
 
-        The name gets a prefix such as `e2-` if an earlier file already had the source's name, or if
-        `prefixed` is set.
+        If an earlier file already had that name, or if `prefixed` is set, the name gets a prefix
+        made from `epoch`, which counts changes of source: for example `e2-binlog.000001`.
         """
         served, number = (f"e{epoch}-{name}", 2) if prefixed else (name, 1)
         while 0 < self.names_used.ordinal(served) <= after:
@@ -356,11 +372,11 @@ class RelayStateData:
         return served
 
     def find_start_file_for_gtids(self, gtids: ReplicaGtids) -> FileRow | None:
-        """Find the newest binlog file whose previous GTIDs are all contained in `gtids`.
+        """Find the binlog file at which to start streaming to a replica that has executed `gtids`:
+        the newest file whose Previous_gtids are all in `gtids`.
 
-        All transactions that are not in `gtids` are in this file or later files. Returns None if
-        even the oldest file began too late, or if there is no file. The executed set only grows
-        from file to file, so this is a binary search.
+        Returns None if the replica lacks transactions from before the oldest stored file, or if
+        there is no file. The search is binary, because Previous_gtids only grow from file to file.
         """
         low, high = 0, len(self.files)
         while low < high:
@@ -382,12 +398,13 @@ class RelayStateData:
         return min((each for each in versions if each), default=COMMAND_VERSION)
 
     def resume_point(self) -> ResumePoint:
-        """Return where the relay's new connection to the source must resume the binlog. Call this
-        once the connection's Raft log entry is applied on this node.
+        """Return the binlog position or GTID set from which the relay must resume after
+        reconnecting to the source. Call this after the Raft log entry that announces the new
+        connection has been applied on this node.
 
-        The connection resumes by file and position where possible, so that nothing in the file is
-        missed. That is not possible in a file where the source skips, or may still skip,
-        transactions that are already stored, because a dump by position would send them again.
+        File and position are preferred, so that no event in the file is missed. GTIDs are used if
+        the source's file may contain transactions that the relay already has, because resuming by
+        position would deliver those again.
         """
         row = self.files[-1] if self.files and self.files[-1].epoch == self.epoch else None
         gtid_mode = self.source_config is None or self.source_config.mode != "position"
@@ -435,8 +452,8 @@ class RelayStateData:
         return self.index % (1 + listed // STATE_SAVE_THROTTLE_ITEMS) == 0
 
     def skip_log_entry(self, index: int) -> None:
-        """Advance the applied index past an entry without a command, such as a membership
-        change.
+        """Mark the Raft log entry `index` as applied without changing anything else. This is for
+        entries that carry no kingbus command, such as Raft membership changes.
         """
         self.index = max(self.index, index)
 
@@ -473,8 +490,8 @@ _M = TypeVar("_M", bound=Message)
 
 
 def copy_protobuf_message(message: _M) -> _M:
-    """Return a copy of a protobuf message, so that the state never shares messages with its
-    callers.
+    """Return a deep copy of a protobuf message, so that a caller's later changes cannot alter the
+    stored state.
     """
     copied = type(message)()
     copied.CopyFrom(message)
@@ -482,8 +499,8 @@ def copy_protobuf_message(message: _M) -> _M:
 
 
 def may_contain_duplicates(row: FileRow) -> bool:
-    """Return whether the source's binlog file may contain a transaction that the relay had before
-    that file.
+    """Return whether the source's binlog file described by `row` may contain transactions that the
+    relay had already received earlier, for example from a previous source.
     """
     if row.gaps:
         return True

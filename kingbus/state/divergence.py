@@ -12,8 +12,8 @@ from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.pb.command_pb2 import HistoryDiffers
 
 DIVERGED_SOURCES_MAX: Final = 256
-"""The maximum number of sources that can be recorded as having a different history than the relay's
-stored transactions.
+"""The maximum number of source servers that can be recorded as diverged, meaning that their
+transactions conflict with those stored in the relay.
 """
 DIVERGENCE_REASON_CHARS_MAX: Final = 1000
 
@@ -30,8 +30,8 @@ class DivergedSources:
         return bool(self._records)
 
     def get_divergence(self, source_uuid: str) -> HistoryDiffers | None:
-        """Return the record of how this source's history differs from the relay's stored
-        transactions, or None if no difference is known.
+        """Return the record of how this source server's transactions conflict with those stored in
+        the relay, or None if no conflict is known.
         """
         return self._records.get(source_uuid.lower())
 
@@ -72,7 +72,7 @@ class DivergedSources:
         return ""
 
     def forget(self, source_uuid: str) -> None:
-        """Forget that this source's history differs from the relay's stored transactions, so that
-        the relay may pull from the source again.
+        """Remove the record that this source server's transactions conflict with those stored in
+        the relay, so that the relay may replicate from the server again.
         """
         self._records.pop(source_uuid, None)

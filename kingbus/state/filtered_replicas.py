@@ -13,14 +13,16 @@ from kingbus.pb.command_pb2 import FilteredReplica, SourceChoice
 from kingbus.state.choice import copy_with_next_revision
 
 FILTERED_REPLICAS_MAX: Final = 1000
-"""The maximum number of servers that can be recorded as having replicated only some tables. More
-are refused, because a server whose record was dropped could become the source.
+"""The maximum number of replicas that can be recorded as having received only some tables. At the
+limit, further such replicas are refused: dropping an old record instead could let a server with
+incomplete data be promoted.
 """
 
 
 def get_table_filter_user(choice: SourceChoice | None, key: str) -> str:
-    """Return the user as which the server `key` has replicated with a table filter, or "" if it has
-    not.
+    """Return the name of the kingbus user through whose table filter the replica with the server
+    UUID `key` has received only some tables. Returns "" if no filtered replication is recorded for
+    that replica.
     """
     found = choice.filtered if choice is not None else ()
     return next((each.user for each in found if each.server_uuid == key), "")

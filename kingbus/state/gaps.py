@@ -28,8 +28,8 @@ class StoredBinlogFiles(Protocol):
 
 
 def missing_before(row: FileRow) -> GtidSet:
-    """Return the GTIDs that are missing just before this binlog file because an operator accepted a
-    gap, or an empty set.
+    """Return the GTIDs of the transactions that belong just before this binlog file but were never
+    received, and whose loss an operator has accepted. The set is normally empty.
     """
     return GtidSet.decode(row.missing_before) if row.missing_before else GtidSet()
 
@@ -45,8 +45,8 @@ def purged_before_first_file(state: StoredBinlogFiles) -> GtidSet:
 
 
 def get_gtids_at_end_of_file(state: RelayStateData, row: FileRow) -> GtidSet:
-    """Return the executed GTID set at the end of a stored binlog file, without any gap that follows
-    it.
+    """Return the executed GTID set as of the end of a stored binlog file. Transactions that were
+    lost between this file and the next, with an operator's acceptance, are not included.
     """
     following = state.file(row.ordinal + 1)
     if following is None:

@@ -1,4 +1,6 @@
-"""Derives the identity by which a database server is known, whatever its address."""
+"""Derives a stable identifier for a database server from its UUID or server id, so that the cluster
+recognizes the server even if its address changes.
+"""
 
 from hashlib import sha256
 from typing import Final
@@ -7,8 +9,8 @@ GALERA_IDENTITY_INFIX: Final = "-galera-"
 
 
 def derive_server_identity(server_uuid: str, server_id: int) -> str:
-    """Return a server's identity: its UUID in lower case, or for MariaDB a name made from its
-    server id.
+    """Return the identifier by which the cluster recognizes a database server: its server_uuid in
+    lower case, or `mariadb-server-<server_id>` for MariaDB, which has no UUID.
     """
     return server_uuid.lower() or f"mariadb-server-{server_id}"
 

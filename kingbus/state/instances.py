@@ -29,13 +29,15 @@ _STORED_FIELD_NAMES: Final = tuple(InstanceEntry.DESCRIPTOR.fields_by_name)
 
 
 class InvalidInstanceChangeError(KingbusError):
-    """The requested change to the recorded instances is not allowed."""
+    """Raised when a requested change to the cluster's list of database servers is not allowed, such
+    as changing the role of the current source.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseInstance:
-    """One recorded database server. `InstanceEntry` and `RetiredServer` in `pb/command.proto`
-    explain the fields.
+    """A MySQL or MariaDB server that the cluster manages, with its address, intended role and
+    failover settings. `InstanceEntry` and `RetiredServer` in `pb/command.proto` explain the fields.
     """
 
     address: str
@@ -51,22 +53,28 @@ class DatabaseInstance:
     awaits_rejoin: bool = False
     lost_at: int = 0
     suspect: str = ""
-    """Why the server's rows may differ from the source's, whatever its GTID set says, or ""."""
+    """The reason why this database server's rows may differ from the source's even if its GTID set
+    is complete, or "" if there is no such reason.
+    """
     is_unexamined: bool = False
-    """Whether the server has restarted with unsafe flush settings, and nobody has yet checked
-    whether it crashed and so may have lost rows.
+    """Whether this database server restarted while its flush settings (such as
+    innodb_flush_log_at_trx_commit) were not crash-safe, and nobody has yet checked whether the
+    restart was a crash that lost rows.
     """
 
     @property
     def data_risk_reason(self) -> str:
-        """The reason why this server's rows may differ from the source's, or a warning that its
-        last restart may have been a crash, or "".
+        """The reason why this database server's rows may differ from the source's, for display to
+        an operator. A restart that may have been a crash also counts. Empty if there is no known
+        risk.
         """
         return self.suspect or (suspects.UNEXAMINED_RESTART_WARNING if self.is_unexamined else "")
 
     @classmethod
     def from_api_row(cls, row: Mapping[str, Any]) -> Self:
-        """Build an instance from a row of `GET /instances`."""
+        """Build the description of a database server from one JSON object in the admin API's
+        response to `GET /instances`.
+        """
         known = {each.name: row[each.name] for each in fields(cls) if each.name in row}
         return cls(**known | {"suspect": row.get("suspect") or ""})
 
@@ -138,8 +146,9 @@ def _with_server_history(entry: DatabaseInstance, choice: SourceChoice) -> Datab
 
 
 def _with_identity(entry: DatabaseInstance, identity: str) -> DatabaseInstance:
-    """Return a server's record with this identity (its UUID). If the record was about another
-    server, what was observed about that server is reset.
+    """Return a copy of a database server's entry with `identity` as its server UUID. If the entry
+    had another UUID, a different server now has this address, so the start time and status flags
+    are reset.
     """
     if entry.identity not in {"", identity}:
         entry = replace(entry, started=0, is_wiped=False, held="")
@@ -147,8 +156,8 @@ def _with_identity(entry: DatabaseInstance, identity: str) -> DatabaseInstance:
 
 
 def list_sources_to_rejoin(choice: SourceChoice) -> list[str]:
-    """List the addresses of the former sources that were lost in a failover, and that automatic
-    failover may rewind and attach as replicas.
+    """List the addresses of the former sources that became unreachable in a failover, and that
+    `kingbus guard` may rewind and attach as replicas when they return.
     """
     left_alone = {each.address for each in choice.instances if each.held or each.is_wiped}
     lost = [old.address for old in choice.retired if old.awaits_rejoin]
@@ -156,11 +165,11 @@ def list_sources_to_rejoin(choice: SourceChoice) -> list[str]:
 
 
 def stays_closed(choice: SourceChoice | None) -> bool:
-    """Return whether automatic failover must leave the source read-only, because its rows may be
-    incomplete.
+    """Return whether automatic failover (`kingbus guard`) must leave a restarted source read-only,
+    because the source may have lost rows.
 
-    This applies until a guard (the failover process) has seen the source in use after its restart.
-    Guards replace such a source while it is read-only.
+    The guard replaces such a source with a replica instead of making it writable. This applies
+    until a guard has seen the source in use after the restart.
     """
     if choice is None or not choice.is_guarded or choice.is_replica:
         return False
@@ -170,8 +179,8 @@ def stays_closed(choice: SourceChoice | None) -> bool:
 
 
 def in_maintenance(choice: SourceChoice, now: float) -> bool:
-    """Return whether maintenance is on at the Unix time `now`, so that guards must leave all
-    servers alone.
+    """Return whether a maintenance period is in effect at the Unix time `now`. During maintenance,
+    automatic failover (`kingbus guard`) must not change any database server.
     """
     return now < choice.maintenance_until
 
@@ -181,8 +190,9 @@ def in_maintenance(choice: SourceChoice, now: float) -> bool:
 
 
 def record_roles_after_source_change(before: SourceChoice, choice: SourceChoice) -> None:
-    """Store the roles of the old and the new source in `choice`, if that record names another
-    source than `before` did.
+    """After a change of replication source, update the roles of the old and the new source in the
+    list of database servers. `before` is the cluster's previous source record, and `choice` is the
+    new record, which is edited in place.
     """
     if any(old.server_uuid == before.server_uuid for old in choice.retired):
         for each in (before, choice):
@@ -192,11 +202,11 @@ def record_roles_after_source_change(before: SourceChoice, choice: SourceChoice)
 
 
 def edit(choice: SourceChoice, entry: DatabaseInstance, changes: Mapping[str, Any]) -> None:
-    """Change fields of a recorded database server and store the result in `choice`. Raises
-    InvalidInstanceChangeError.
+    """Apply `changes` to the database server `entry`, and store the result in the server list of
+    `choice`. Raises InvalidInstanceChangeError if the change is not allowed.
 
-    A change of role from `seeding` to `replica` means that the server has a fresh copy of the data,
-    so any doubt about its rows is cleared.
+    A change of role from `seeding` to `replica` means that the server has received a fresh copy of
+    the data, so any warning that its rows may differ from the source's is cleared.
     """
     role, identity = changes.get("role"), changes.get("identity", entry.identity)
     if role and (entry.address == choice.address or (identity and identity == choice.server_uuid)):
@@ -225,8 +235,9 @@ def edit(choice: SourceChoice, entry: DatabaseInstance, changes: Mapping[str, An
 
 
 def mark_wiped_servers_suspect(choice: SourceChoice) -> None:
-    """Record that the rows of each wiped database server may differ from the source's, so that this
-    is still known when the server is attached again.
+    """For each database server whose data was wiped, record under the server's UUID that its rows
+    may differ from the source's. That warning must outlast the `is_wiped` flag, which is cleared
+    when the server is attached as a replica again.
     """
     for entry in choice.instances:
         is_marked = suspects.find_server_record(choice, entry.identity).suspect
@@ -237,10 +248,10 @@ def mark_wiped_servers_suspect(choice: SourceChoice) -> None:
 
 
 def remove(choice: SourceChoice, address: str) -> None:
-    """Remove the database server at this address from the recorded servers.
+    """Remove the database server at `address` from the cluster's list of managed servers.
 
-    The cluster still remembers if the server's rows may differ, or if the server is a former
-    source.
+    The cluster still remembers, by server UUID, whether the server was once the source and whether
+    its rows may differ from the source's.
     """
     remove_matching_entries(choice.instances, "address", address)
     for old in choice.retired:
@@ -271,8 +282,8 @@ def record_source_writable(choice: SourceChoice) -> None:
 
 
 def _clear_awaits_rejoin(choice: SourceChoice, identity: str) -> None:
-    """Withdraw the permission for automatic failover to undo a lost source's extra transactions and
-    attach that server as a replica.
+    """Stop automatic failover (`kingbus guard`) from rewinding the former source with the server
+    UUID `identity` and attaching that server as a replica.
     """
     for old in choice.retired:
         if old.server_uuid == identity:

@@ -1,8 +1,9 @@
-"""Stores join tokens in the replicated state. Each token lets one node join the cluster.
+"""Stores the one-time tokens with which new nodes join the cluster, in the state that Raft
+replicates.
 
-The log has only a hash of a token's secret. The leader decides by its clock whether a token is
-still valid; in this module, times only determine how long a token is remembered. Only the state of
-channel 0 has tokens.
+The Raft log holds only a hash of each token's secret. The leader checks a token's expiry against
+its own clock; this module uses times only to decide when to forget a token. Tokens are kept in the
+state of the default replication channel.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -13,12 +14,13 @@ if TYPE_CHECKING:
     from kingbus.state.contents import RelayStateData
 
 TOKENS_MAX: Final = 64
-"""The maximum number of stored join tokens, which equals the maximum number of members. Every
-stored relay state contains the tokens.
+"""The maximum number of stored tokens for joining the cluster, which equals the maximum number of
+cluster nodes. The list must stay short because it is written whenever the replicated state is
+saved.
 """
 EXPIRED_TOKEN_KEEP_SECONDS: Final = 86400
-"""How long a join token is remembered after it expires, so that errors can say whether it was used
-or has expired.
+"""How many seconds a token for joining the cluster is remembered after it expires, so that an error
+can say "already used" or "expired" instead of "unknown".
 """
 
 
@@ -53,7 +55,9 @@ def apply_join_token(state: "RelayStateData", token: JoinToken) -> str:
 
 
 def describe_join_token_limit(state: "RelayStateData", token: JoinToken) -> str:
-    """Return the limit that storing this join token would exceed, as a message, or ""."""
+    """Return an error message if the cluster already has the maximum number of unused tokens for
+    joining, so that `token` cannot be added. Otherwise return "".
+    """
     others = [each for each in state.join_tokens.values() if each.id != token.id]
     if sum(not _is_used_or_expired(each, token.created) for each in others) >= TOKENS_MAX:
         return f"the cluster already has the maximum of {TOKENS_MAX} unused join tokens"

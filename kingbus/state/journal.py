@@ -1,4 +1,6 @@
-"""The newest lines of the cluster's journal of events, which every member holds."""
+"""Keeps the newest lines of the cluster's event journal, its history of notable events, in the
+state that Raft replicates to every node.
+"""
 
 from typing import TYPE_CHECKING, Final
 

@@ -15,11 +15,12 @@ from kingbus import zstd
 from kingbus.pb.record_pb2 import FileRow
 
 PACKED_FROM_BYTES: Final = 64 << 10
-"""GTID sets of at least this size, about 4,000 intervals, are compressed. A thousand files with
-smaller sets take less than 128 MB.
+"""The size from which a closed binlog file's encoded GTID set (about 4,000 intervals) is kept
+compressed in memory. Smaller sets are not worth compressing: those of a thousand files take less
+than 128 MB.
 """
-# Use the fastest zstd level, because a new binlog file waits for the compression and GTID intervals
-# compress well anyway.
+# Compress GTID sets at zstd's fastest level, because starting the next binlog file may have to wait
+# for the compression, and the sets compress well anyway.
 _ZSTD_LEVEL: Final = 1
 
 
@@ -73,8 +74,8 @@ class CompressedGtidSets:
         return whole
 
     def previous_gtids(self, row: FileRow) -> bytes:
-        """Return the encoded GTID set that was executed when the file began, decompressing it if
-        necessary.
+        """Return the encoded set of GTIDs that had been executed when the binlog file described by
+        `row` began, decompressing the set if necessary.
         """
         packed = self._sets.get(row.ordinal)
         if packed is None or row.previous_gtids:
@@ -93,8 +94,9 @@ class CompressedGtidSets:
         return known
 
     def forget(self, ordinal: int) -> None:
-        """Drop the compressed GTID sets and the cached hash of a binlog file that was purged, or
-        whose sets were decompressed for good.
+        """Drop the compressed GTID sets and the cached metadata hash of the binlog file with this
+        sequence number. Call this when the file is purged, or when its GTID sets have been put back
+        into its metadata.
         """
         self._sets.pop(ordinal, None)
         self._digests.pop(ordinal, None)

@@ -1,13 +1,14 @@
-"""The record of a promotion, which is part of the choice of the source.
+"""Tracks the phases of a promotion, which makes a replica the new source in a switchover or
+failover.
 
-    begun --> switched --> done
-      '--> calling-off --> called-off
+A successful promotion goes from `begun` to `switched` (the relay replicates from the new source) to
+`done`. A cancelled promotion goes from `begun` to `calling-off` (the old source is being made
+writable again) to `called-off`.
 
-Only one is open at a time, because choices follow each other by compare-and-set. The change of the
-source and `switched` are one entry, so a promotion is either called off or switched, never both.
-`calling-off` keeps the next promotion out while the old source is made writable again.
-
-A candidate that dies after the switch, or cannot be opened, is replaced by another promotion.
+The phase is stored in `SourceChoice`, which is updated by compare-and-set, so only one promotion
+runs at a time. The change of source and the phase `switched` are one Raft log entry, so a promotion
+cannot be both cancelled and switched. A new source that dies after the switch, or cannot be made
+writable, is replaced by another promotion.
 """
 
 import re
@@ -17,7 +18,9 @@ from kingbus.pb.command_pb2 import Promotion, SourceChoice
 
 PROMOTION_BEGUN: Final = "begun"
 PROMOTION_SWITCHED: Final = "switched"
-"""The candidate has become the relay's source, so the promotion can no longer be called off."""
+"""The phase of a switchover or failover in which the relay already replicates from the promoted
+server, so that the promotion can no longer be cancelled.
+"""
 PROMOTION_DONE: Final = "done"
 PROMOTION_CALLING_OFF: Final = "calling-off"
 PROMOTION_CALLED_OFF: Final = "called-off"
@@ -31,7 +34,9 @@ _ALLOWED_TRANSITIONS: Final = {
 
 
 def get_unfinished_promotion(choice: SourceChoice | None) -> Promotion | None:
-    """Return the promotion in progress, or None if the last promotion is done or called off."""
+    """Return the record of the switchover or failover that is in progress, or None if the last one
+    has finished or been cancelled.
+    """
     return choice.promotion if choice is not None and choice.promotion.state in OPEN else None
 
 
@@ -54,10 +59,9 @@ def format_cool_down_message(seconds: float) -> str:
 
 
 def parse_cool_down(obstacle: str) -> int | None:
-    """Extract the seconds from the message with which automatic failover reports its cool-down (see
-    `format_cool_down_message`).
-
-    Returns None for any other text.
+    """Return N if `obstacle` is the message "the guard pauses for N s after a failover
+    (--cool-down)", which `kingbus guard` reports while it waits between failovers. Returns None for
+    any other text.
     """
     found = re.search(r"[0-9]{1,10}", obstacle)
     return int(found[0]) if found and obstacle == format_cool_down_message(int(found[0])) else None

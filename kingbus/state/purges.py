@@ -14,13 +14,15 @@ from kingbus.state.changes import CommandResult
 from kingbus.state.contents import RelayStateData, copy_protobuf_message, may_contain_duplicates
 from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS, build_state_record
 
-# This limit is generous, because a real FORMAT_DESCRIPTION event has only a few hundred bytes.
+# The maximum size of the FORMAT_DESCRIPTION binlog event that a purge command may carry. The limit
+# is generous, because a real event has only a few hundred bytes.
 FORMAT_DESCRIPTION_BYTES_MAX: Final = 64 << 10
 
 
 def apply_purge(state: RelayStateData, changes: CommandResult, purge: Purge) -> str:
-    """Drop the oldest closed binlog files or, if the command asks for it, the beginning of the open
-    file.
+    """Apply a purge command from the Raft log: drop the oldest closed binlog files or, if
+    `purge.description` is set, the beginning of the file that is still being received. Returns ""
+    on success, and otherwise the reason why nothing was purged.
     """
     if purge.channel != state.channel:
         return (
@@ -82,10 +84,11 @@ def _apply_partial_file_purge(state: RelayStateData, changes: CommandResult, pur
 
 
 def _build_state_after_partial_purge(state: RelayStateData, description: bytes) -> StateRecord:
-    """Return the relay state as it would be if the open binlog file were purged up to its last
-    complete transaction.
+    """Return the replicated state as it would be if all complete transactions were purged from the
+    binlog file that is still being received.
 
-    The caller stores the result as the state at the file's start.
+    After such a purge, the result replaces the state that was saved when the file began.
+    `description` is the file's FORMAT_DESCRIPTION event.
     """
     record = build_state_record(state)
     record.version = max(record.version, MIN_VERSION_FOR_NAMED_CHANNELS)
@@ -128,9 +131,8 @@ def _purge_open_file_up_to(state: RelayStateData, changes: CommandResult, cut: S
 
 
 def drop_oldest_binlog_files(state: RelayStateData, changes: CommandResult, count: int) -> None:
-    """Drop the `count` oldest binlog files, which must not include the open file.
-
-    `gtid_purged` gains the previous GTIDs of the first remaining file, and keeps any later gaps.
+    """Remove the `count` oldest binlog files from the relay's state, and add their transactions to
+    gtid_purged. The file that is still being received must not be among them.
     """
     changes.deleted_files = [row.ordinal for row in state.files[:count]]
     changes.deleted_batch_indexes = range(

@@ -1,8 +1,9 @@
-"""Converts the relay state to and from stored records, and computes its hash.
+"""Converts the relay's replicated state to and from the protobuf message in which it is saved to
+disk, and computes the hash with which nodes compare their states.
 
-A record is a checkpoint, or the state at the start of a binlog file. All nodes must make the same
-record from the same state, and must read the records of earlier versions. This module must not
-depend on where records are stored.
+The state is saved periodically, and also at the start of each binlog file. All nodes must build the
+same message from the same state, and must be able to read the messages of earlier versions. This
+module must not depend on where the messages are stored.
 """
 
 from collections.abc import Iterable
@@ -71,7 +72,9 @@ every file each time, as older versions do, so that the results match.
 
 
 class UnknownStateVersionError(KingbusError):
-    """The stored relay state was written by a later version."""
+    """Raised when the replicated state on disk was saved by a newer kingbus version, in a format
+    that this program cannot read.
+    """
 
     hint = "Run the version that wrote it, or a later one."
 
@@ -130,8 +133,9 @@ def _used_names_from_record(record: StateRecord) -> UsedBinlogNames:
 
 
 def _build_file_start_record(state: RelayStateData) -> StateRecord:
-    """Build the part of the relay state that is saved at the start of each binlog file. The part
-    has no GTID sets and no list of files.
+    """Convert the relay's replicated state to a protobuf message, leaving out the executed and
+    purged GTID sets and the binlog files. This abridged form is small enough to be saved at the
+    start of every binlog file.
     """
     return StateRecord(
         version=_version_needed(state),
@@ -227,7 +231,10 @@ def _version_needed(state: RelayStateData) -> int:
 def add_audit_and_journal_lines(
     record: StateRecord, audit: Iterable[AuditLine], journal: Iterable[JournalLine]
 ) -> StateRecord:
-    """Add audit and journal lines to a state record, raise its version as needed, and return it."""
+    """Add the lines of the audit log and of the cluster's event journal to `record`, a replicated
+    state that is about to be saved. Raise the record's format version if the lines require that,
+    and return the record.
+    """
     record.audit.extend(audit)
     record.journal.extend(journal)
     if record.audit:
@@ -264,8 +271,8 @@ def rebuild_state_at_oldest_file(state: RelayStateData, start: StateRecord) -> S
     assert start.first_file == first.ordinal, (start.first_file, first.ordinal)
     whole = copy_protobuf_message(start)
     if state.cluster_key is not None:
-        # Use the current cluster key, because a node that starts from this state may never have had
-        # the old key.
+        # Put the cluster's current secret key into the rebuilt older state, because a new node that
+        # starts from this state may never have had the key of that time.
         whole.cluster_key.CopyFrom(state.cluster_key)
     drop_removed_channels(whole, state)
     if first.cut_position:
@@ -307,8 +314,9 @@ def drop_removed_channels(start: StateRecord, state: RelayStateData) -> None:
 def load_state_from_record(
     state: RelayStateData, record: StateRecord, files: Iterable[FileRow]
 ) -> None:
-    """Fill an empty relay state from a saved record and the stored metadata of its binlog files;
-    see `RelayState.from_record`.
+    """Load the saved protobuf message `record`, and the stored metadata of the binlog files, into
+    the empty relay state `state`. Raises UnknownStateVersionError if a newer kingbus version saved
+    the record.
     """
     if not 1 <= record.version <= STATE_VERSION:
         raise UnknownStateVersionError(
@@ -396,10 +404,12 @@ def _restore_files(state: RelayStateData, record: StateRecord, files: Iterable[F
 
 
 def hash_relay_state(state: RelayStateData) -> str:
-    """Hash the relay state. All nodes must get the same hash at the same log index."""
+    """Return a SHA-256 hash of the relay's replicated state. Nodes that have applied the Raft log
+    up to the same index must get the same hash.
+    """
     record = build_state_record(state)
-    # Leave the history of configuration changes out of the hash, because nodes may record these
-    # changes at different times.
+    # Exclude the undo log of configuration changes (`list_changes`) from the state's hash, because
+    # healthy nodes may have different entries in that log.
     record.ClearField("list_changes")
     whole = sha256(record.SerializeToString(deterministic=True))
     versions = [each.command_version for each in state.members.values()]

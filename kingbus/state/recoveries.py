@@ -21,11 +21,11 @@ def iter_recovery_users(users: Mapping[str, User]) -> Iterator[User]:
 def iter_files_needed_by_recoveries(
     users: Mapping[str, User], files: Sequence[FileRow], channel: int
 ) -> Iterator[ReplicaRetentionNeed]:
-    """Yield, for each point-in-time recovery of this replication channel, a request to keep all
-    binlog files from the oldest on.
+    """Yield, for each point-in-time recovery in progress on this replication channel, a request not
+    to purge any stored binlog file.
 
-    All files are needed, because the position at which the restored server begins is unknown until
-    it connects.
+    Even the oldest file may be needed, because the position of the restored server is unknown until
+    that server connects.
     """
     for user in iter_recovery_users(users):
         if user.channel == channel and files and files[0].ordinal <= user.end.file:

@@ -156,8 +156,8 @@ class RelayState(RelayStateData):
         return changes
 
     def to_record(self) -> StateRecord:
-        """Serialize this relay state into a record that can be saved. Closed binlog files are left
-        out, because they have their own database rows.
+        """Convert this replicated state to a protobuf message that can be saved to disk. The
+        metadata of closed binlog files is left out, because it is stored separately in RocksDB.
         """
         record = build_state_record(self)
         if any(row.missing_before for row in self.files):
@@ -166,10 +166,12 @@ class RelayState(RelayStateData):
 
     @classmethod
     def from_record(cls, record: StateRecord, files: Iterable[FileRow] = ()) -> "RelayState":
-        """Restore the state as of `record.index` from a stored record.
+        """Build the replicated state as of the Raft log index `record.index` from its saved
+        protobuf message.
 
-        `files` are the stored file rows, in any order. Rows of files that began after the record,
-        or had been purged by then, are ignored. Raises UnknownStateVersionError.
+        `files` is the stored metadata of the binlog files, in any order. Files that began after
+        that index, or had been purged by then, are ignored. Raises UnknownStateVersionError if a
+        newer kingbus version saved the record.
         """
         state = cls(channel=record.channel)
         load_state_from_record(state, record, files)
@@ -191,5 +193,7 @@ class RelayState(RelayStateData):
         )
 
     def digest(self) -> str:
-        """Hash this state. All nodes must get the same hash at the same log index."""
+        """Return a hash of this replicated state. Nodes that have applied the Raft log up to the
+        same index must get the same hash.
+        """
         return hash_relay_state(self)

@@ -1,18 +1,16 @@
-"""Decides which binlog files are kept.
+"""Decides which binlog files to purge, from the configured disk space (`reserve-data-size`), the
+files' age, and the files that replicas still need.
 
-This module computes how much of the log fits a reserve, which file is the first to keep and why,
-and how far a replica is from being cut off. It must not depend on clocks, disks or replicas:
-everything is passed in, so that decisions are easy to test.
-
-* The log is removed from disk by whole segments, the binlog by whole files. A segment goes once the
-  first file that is kept begins in a later segment.
-* Besides the full segments there are always two more: the one being written and the one
-  preallocated next. So the log may fill the reserve minus the index and these two, and a purge
-  comes one segment before the receiver would have to stop.
-* The reserve overrides everything except the open file, which is never purged. Age purges more, as
+Clocks, disk usage and replica positions are all passed in, so that the decisions are easy to test.
+* Binlog files are stored inside the Raft log, which is deleted in whole segment files. A segment is
+  deleted once the oldest kept binlog file begins in a later segment.
+* The Raft log may fill the configured space minus the RocksDB database and two segments (the one
+  being written and the preallocated next one). So a purge happens one segment before replication
+  from the source would have to stop.
+* Lack of space purges any file except the one still being received. Age purges further files, as
   long as `files_min` files remain and no replica that may return needs the file.
-* The age of a file counts from the time when its last part was received, as a server counts from
-  the last write. The times in its events do not matter: a replayed backup has old ones.
+* A file's age counts from when its last event was received. Event timestamps do not matter, because
+  a replayed backup has old timestamps.
 """
 
 from bisect import bisect_left, bisect_right
@@ -28,12 +26,14 @@ from kingbus.pb.record_pb2 import FileRow
 
 STATE_DATABASE_BASE_BYTES: Final = 64 << 20
 STATE_DATABASE_SPACE_FRACTION: Final = 0.02
-"""This fraction of the configured disk space (`reserve-data-size`) is set aside for the state
-database, on top of `STATE_DATABASE_BASE_BYTES`. The total is at most a quarter of that space.
+"""The fraction of the configured disk space (`reserve-data-size`) that is set aside for the node's
+RocksDB database, on top of `STATE_DATABASE_BASE_BYTES`. The sum is capped at a quarter of the
+configured space.
 """
 EXTRAPOLATION_LOG_BYTES_MIN: Final = 256 << 20
-"""The database's growth is only extrapolated from a log of at least this size. With a smaller log,
-the database consists mostly of its buffers.
+"""The Raft log must have at least this many bytes before the future size of the RocksDB database is
+estimated from the ratio of the two. With a smaller log, the database's size is mostly fixed
+overhead.
 """
 SEGMENTS_PER_DISK_BUDGET_MIN: Final = 4
 """At least this many Raft log segment files must fit into the log's share of the configured disk
@@ -50,14 +50,15 @@ CLOCK_JUMP_SETTLE_SECONDS_MIN: Final = 3600.0
 the jump has lasted this many seconds. A briefly wrong clock therefore purges nothing.
 """
 BINLOGS_PER_DISK_BUDGET_MIN: Final = 3
-"""The configured disk space (`reserve-data-size`) should hold this many of the source's binlog
-files: one open, one being read, and one to purge.
+"""The number of the source's binlog files that should fit into the configured disk space
+(`reserve-data-size`): one being received, one being read by replicas, and one that can be purged. A
+smaller space causes a warning.
 """
 
 
 def compute_database_budget(reserve_bytes: int) -> int:
     """Return how many bytes of the configured disk space (`reserve-data-size`) are set aside for
-    the state database, even while it needs less.
+    the node's RocksDB database, even while the database is smaller.
     """
     return min(
         STATE_DATABASE_BASE_BYTES + int(reserve_bytes * STATE_DATABASE_SPACE_FRACTION),
@@ -66,8 +67,8 @@ def compute_database_budget(reserve_bytes: int) -> int:
 
 
 def limit_segment_size(reserve_bytes: int, configured: int) -> int:
-    """Return the configured size of a Raft log segment, reduced if necessary so that several
-    segments fit into `reserve-data-size`.
+    """Return the size to use for Raft log segment files: the `configured` size, reduced if
+    necessary so that several files fit into the node's disk budget of `reserve_bytes`.
     """
     room = reserve_bytes - compute_database_budget(reserve_bytes)
     return max(
@@ -76,11 +77,11 @@ def limit_segment_size(reserve_bytes: int, configured: int) -> int:
 
 
 def reserve_warning(reserves: Mapping[str, int], max_binlog_size: int) -> str:
-    """Return a warning if a node's `reserve-data-size` is too small for the source's binlog files,
-    or "".
+    """Return a warning if some node's disk budget (`reserve-data-size`) is too small to hold
+    several binlog files of the source's max_binlog_size. Otherwise return "".
 
-    `reserves` holds that setting by node name, with 0 for unknown. All nodes keep only what fits
-    the smallest value.
+    `reserves` maps node names to their budgets, with 0 for unknown. The smallest budget counts,
+    because all nodes keep the same files.
     """
     smallest = min(filter(None, reserves.values()), default=0)
     if not 0 < smallest < BINLOGS_PER_DISK_BUDGET_MIN * max_binlog_size:
@@ -120,15 +121,16 @@ class NodeDiskUsage:
 
     @property
     def target(self) -> int:
-        """The bytes of Raft log that fit into `reserve-data-size`, after the database and two
-        working segments are subtracted.
+        """How many bytes of Raft log the node may keep: its disk budget (`reserve-data-size`) minus
+        the RocksDB database, the segment file being written, and the preallocated next segment
+        file.
         """
         return max(0, self.reserve_bytes - self.index_bytes - 2 * self.segment_bytes)
 
     @property
     def projected_log_capacity(self) -> int:
-        """The bytes of Raft log that are expected to fit once `reserve-data-size` is used up,
-        allowing for the database growing with the log.
+        """An estimate of how many bytes of Raft log the node will hold when its disk budget
+        (`reserve-data-size`) is full, given that the RocksDB database grows along with the log.
         """
         held = sum(self.sizes)
         if held < EXTRAPOLATION_LOG_BYTES_MIN:
@@ -138,11 +140,11 @@ class NodeDiskUsage:
 
     @property
     def size_ratio_after_packing(self) -> float:
-        """The fraction of newly written log bytes that remains after segments are rewritten in
-        compact (packed) form.
+        """The size of a Raft log segment file after compression ("packing"), as a fraction of its
+        original size; 1.0 if unknown.
 
-        It is estimated from the last two closed segments, because the newer segment may not be
-        packed yet.
+        The ratio comes from the newest packed file among the last two closed files, because the
+        last file may not be packed yet.
         """
         last = zip(self.segment_first_indexes[-3:-1], self.sizes[-3:-1], strict=True)
         shares = [
@@ -153,8 +155,8 @@ class NodeDiskUsage:
         return shares[-1] if shares else 1.0
 
     def original_bytes_from_index(self, index: int) -> int:
-        """Return the size of the segment with Raft log entry `index` and all later segments, as
-        written before any compaction.
+        """Return the total size that the segment file with Raft log entry `index` and all later
+        segment files had before they were compressed.
         """
         at = max(0, bisect_right(self.segment_first_indexes, index) - 1)
         return self.count_retained_bytes_from(index) + sum(
@@ -199,8 +201,8 @@ class NodeDiskUsage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetentionPolicy:
-    """The operator's retention settings. `file_age_seconds_max` is None to keep files as long as
-    there is space.
+    """The operator's settings for purging binlog files by age. If `file_age_seconds_max` is None,
+    files are kept as long as there is disk space.
     """
 
     file_age_seconds_max: float | None = None
@@ -259,21 +261,23 @@ def estimate_file_receive_times(files: Sequence[FileRow], now: float) -> list[fl
 
 
 class RetentionClock:
-    """A wall clock for computing the age of files, which ignores a forward jump until the jump has
-    lasted.
+    """Supplies the current time for computing the age of binlog files, ignoring a forward jump of
+    the system clock until the jump has lasted an hour.
 
-    Purged data cannot be brought back, so a clock that is wrong for a while must not cause a purge.
-    A backward jump is followed at once.
+    A clock that is briefly wrong must not cause a purge, because purged files cannot be brought
+    back. A backward jump is followed at once.
     """
 
     def __init__(self) -> None:
-        # This is the last trusted difference between the wall clock and the monotonic clock.
+        # The last trusted value of wall clock time minus monotonic time, in seconds. A sudden
+        # increase of this difference reveals a clock jump.
         self._ahead = -inf
         self._jumped_at: float | None = None
 
     def now(self, clock: float, steady: float) -> float:
-        """Return the time to use for ages, given the wall clock `clock` and the monotonic clock
-        `steady`.
+        """Return the Unix time against which the age of binlog files is measured. That is the wall
+        clock time `clock`, unless a comparison with the monotonic time `steady` shows that the wall
+        clock has recently jumped forward.
         """
         ahead = clock - steady
         if self._ahead == -inf or ahead <= self._ahead + CLOCK_DRIFT_SECONDS_MAX:
@@ -295,11 +299,11 @@ def decide_automatic_purge(
     needs: Iterable[ReplicaRetentionNeed] = (),
     now: float = 0.0,
 ) -> PurgeDecision:
-    """Decide which binlog files to purge, given the disk space of all nodes, the retention policy
-    and the replicas' positions.
+    """Decide which binlog files to purge automatically, from the nodes' disk space, the age limit
+    in `policy`, and the files that replicas still need (`needs`).
 
-    `reserve_index` is the first Raft log index that fits every node's disk: the highest
-    `NodeDiskUsage.oldest_index_that_fits`. `now` is in seconds since 1970.
+    `reserve_index` is the oldest Raft log index that every node has room to keep. `now` is a Unix
+    time.
     """
     if not files:
         return PurgeDecision()
@@ -338,10 +342,10 @@ def purge_to(
     needs: Iterable[ReplicaRetentionNeed],
     attached_seconds: float,
 ) -> PurgeDecision:
-    """Decide a manual purge of all files before `target`. As in MySQL, files that are being read
-    stay.
+    """Decide which files PURGE BINARY LOGS TO removes: all binlog files before `target`, except, as
+    in MySQL, those that a connected replica still needs.
 
-    Replicas that have not been seen for `attached_seconds` do not count.
+    A replica counts as connected if it was seen within the last `attached_seconds`.
     """
     return _decide_manual_purge(files, files.index(target), needs, attached_seconds)
 
@@ -354,7 +358,9 @@ def purge_before(
     *,
     now: float,
 ) -> PurgeDecision:
-    """Decide a manual purge of the files that were completely received before `time`."""
+    """Decide which files PURGE BINARY LOGS BEFORE removes: the binlog files that were completely
+    received before the Unix time `time`, except those that a connected replica still needs.
+    """
     count = bisect_left(estimate_file_receive_times(files, now), time, 0, max(len(files) - 1, 0))
     return _decide_manual_purge(files, count, needs, attached_seconds)
 
@@ -374,8 +380,8 @@ def _decide_manual_purge(
 
 
 def _count_unneeded_files(starts: Sequence[int], needs: Iterable[ReplicaRetentionNeed]) -> int:
-    """Count the oldest files that no replica needs. The result is all files if no replica needs any
-    of them.
+    """Return how many of the oldest binlog files can be purged without removing a file that a
+    replica needs. `starts` has the Raft log index at which each file begins.
     """
     counts = [bisect_right(starts, each.index) - 1 for each in needs if each.index >= starts[0]]
     return min(counts, default=len(starts))
@@ -394,8 +400,8 @@ def _build_purge_decision(
     return PurgeDecision(
         first=first,
         reason=reason if count else "",
-        # List only the replicas that this purge cuts off, not those whose files were already purged
-        # earlier.
+        # Report only the replicas that lose a needed binlog file through this purge, not replicas
+        # whose files an earlier purge already removed.
         replicas_losing_files=tuple(
             each.replica for each in needs if held <= each.index < first.first_index
         ),

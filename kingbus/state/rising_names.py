@@ -1,13 +1,13 @@
-"""A second name for each file, for clients that order positions by the file's name.
+"""Gives each binlog file a second name that always sorts upwards, for change data capture (CDC)
+clients that compare positions by file name.
 
-Served names are unique, but after a change of source their numbers can fall and their stem can
-change. Rising names have the stem of the first file and rise both as numbers and as text. The first
-source's files keep their names; each later epoch puts three digits before the source's number:
+After a change of source, the number in the ordinary file names can fall and the base name can
+change. The second names keep the base name of the first file, and rise both as numbers and as text.
+The first source's files keep their names, and each later source gets three more leading digits:
+mysql-bin.000042, mysql-bin.102000003, mysql-bin.102000004, mysql-bin.103000001.
 
-    mysql-bin.000042, mysql-bin.102000003, mysql-bin.102000004, mysql-bin.103000001
-
-They follow from the names of all files ever held, so nothing is stored for them. Clients keep them
-in their checkpoints: the rule must never change.
+The names are computed from the list of all past file names, and are not stored. Clients keep them
+in their checkpoints, so the rule must never change.
 """
 
 from bisect import bisect_left
@@ -42,10 +42,10 @@ _EMPTY_FILE_RANGE: Final = _RenumberedFileRange(0, 0, "")
 
 
 class MonotonicFileNames:
-    """Gives each binlog file in `used` a second name that always sorts upwards, even after a change
-    of source.
+    """Gives each binlog file a second name that sorts after the names of all earlier files, even
+    after a change of source, for clients that compare positions by file name.
 
-    Clients that order positions by file name need such names. `used` may keep growing.
+    `used` lists the names of all files that the relay has had, and may keep growing.
     """
 
     def __init__(self, used: UsedBinlogNames) -> None:
@@ -56,22 +56,25 @@ class MonotonicFileNames:
         """
 
     def get_renumbered_name(self, file: FileRow) -> str:
-        """Return the renumbered name of a stored or purged binlog file, which sorts after the names
-        of all earlier files.
+        """Return the name under which change data capture clients see this binlog file. The name
+        sorts after the names of all earlier files, even across a change of source. The file may
+        already be purged.
         """
         return _format_renumbered_name(self._look_up_file_number(file.ordinal)[0], file.served_name)
 
     def get_next_renumbered_name(self, file: FileRow, served_name: str) -> str:
-        """Return the renumbered, always ascending name of the binlog file that the ROTATE event at
-        the end of `file` announces.
+        """Return the name under which change data capture clients will see the binlog file that
+        follows `file`, for the ROTATE event. `served_name` is that next file's ordinary name, which
+        may need renumbering to keep names ascending.
         """
         return _format_renumbered_name(
             self._choose_next_file_range(file.ordinal, file.epoch, served_name), served_name
         )
 
     def renumber_source_file_name(self, epoch: int, name: str) -> str:
-        """Return the renumbered, always ascending name that the current source's binlog file `name`
-        has, or will get once it is received in `epoch`.
+        """Translate the current source's binlog file name `name` into the always ascending name
+        that change data capture clients see. The file need not have been received yet. `epoch`
+        numbers the source's series of files.
         """
         run, last = self._look_up_file_number(self.used.count)
         if run.epoch != epoch or _split_file_name(name)[1] + run.offset > last:
@@ -79,8 +82,9 @@ class MonotonicFileNames:
         return _format_renumbered_name(run, name)
 
     def ordinal(self, name: str) -> int:
-        """Return the ordinal of the binlog file with this renumbered name, or 0 if there is no such
-        file or it was not renumbered.
+        """Return the relay's sequence number (from 1) of the binlog file that change data capture
+        clients see under the renumbered name `name`, such as mysql-bin.102000003. Returns 0 if
+        `name` is not the renumbered name of any file.
         """
         stem, number = _split_file_name(name)
         if number < FIRST_FILE_NUMBER_BLOCK * FILE_NUMBERS_PER_SOURCE_BLOCK:
@@ -92,8 +96,9 @@ class MonotonicFileNames:
         return at if run.offset and (run.stem, found) == (stem, number) else 0
 
     def served_name(self, name: str) -> str:
-        """Translate a binlog file's renumbered name, as CDC clients see it, to the name that
-        ordinary replicas see. Any other name is returned unchanged.
+        """Translate a renumbered binlog file name, such as mysql-bin.102000003, which change data
+        capture clients see, into the name that replicas see for the same file. Any other name is
+        returned unchanged.
         """
         ordinal = self.ordinal(name)
         return self.used.name(ordinal) if ordinal else name
@@ -118,8 +123,9 @@ class MonotonicFileNames:
         return number > self._look_up_file_number(first_renamed - 1)[1]
 
     def _look_up_file_number(self, ordinal: int) -> tuple[_RenumberedFileRange, int]:
-        """Return how the binlog file with this ordinal is renumbered, and its new number. Ordinal 0
-        stands for the time before the first file.
+        """For the relay's `ordinal`-th binlog file, return the renumbering rule that applies, and
+        the file number that change data capture clients see. An `ordinal` of 0 means that there is
+        no file yet.
         """
         if not ordinal:
             return _EMPTY_FILE_RANGE, 0

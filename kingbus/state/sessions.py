@@ -44,8 +44,9 @@ def apply_source_config(state: RelayStateData, changes: CommandResult, config: S
 
 
 def apply_source_choice(state: RelayStateData, changes: CommandResult, choice: SourceChoice) -> str:
-    """Store the record of which server is the source, and end the relay's connection if it is to
-    another server or address.
+    """Apply a Raft log command that updates the record of which database server is the replication
+    source. If the relay is connected to a different server or address, that connection is
+    invalidated. Returns "" on success, and otherwise the reason why nothing was changed.
     """
     if choice.channel != state.channel:
         return (
@@ -68,8 +69,9 @@ def _is_chosen_source(state: RelayStateData, session: ReceiverSession) -> bool:
 
 
 def _source_fingerprint(config: SourceConfig | None) -> bytes:
-    """Serialize the settings that identify a source: all except the password and whether it is
-    started.
+    """Serialize the replication source's configuration without the password and the started/stopped
+    flag. Comparing two results shows whether a configuration change requires a new connection to
+    the source.
     """
     if config is None:
         return b""
@@ -166,10 +168,10 @@ def apply_source_settings(state: RelayStateData, settings: SourceSettings) -> st
 
 
 def end_receiver_session(state: RelayStateData, changes: CommandResult) -> None:
-    """Invalidate the relay's current connection to the source, and abandon its incomplete
-    transaction.
+    """Mark the relay's current connection to the source as ended in the replicated state, and
+    discard any partly received transaction.
 
-    Batches of events that still arrive from that connection are ignored.
+    Binlog events from that connection that appear later in the Raft log are ignored.
     """
     state.session = 0
     state.next_sequence = 0
@@ -190,10 +192,11 @@ def end_receiver_session(state: RelayStateData, changes: CommandResult) -> None:
 
 
 def apply_accept_gap(state: RelayStateData, changes: CommandResult, gap: AcceptGap) -> str:
-    """Record that an operator has accepted the loss of some transactions, so that they count as
-    executed.
+    """Apply the Raft log command with which an operator accepts that the relay will never receive
+    certain transactions, and add their GTIDs to the executed set.
 
-    This also ends the current connection to the source, whose stream lacks those transactions.
+    The current connection to the source is ended. Returns "" on success, and otherwise the reason
+    why nothing was changed.
     """
     if gap.channel != state.channel:
         return (

@@ -1,10 +1,10 @@
-"""Reconstructs the lists of users, servers, members and backups as they were when a binlog file
-began.
+"""Reconstructs the cluster's users, listening addresses, nodes and backups as they were when a
+given binlog file began.
 
-The state at the start of every file is stored (see `relay_state.py`), and these lists may be long
-but rarely change. So that state is stored without the lists, and the old value is recorded at each
-change. Undoing these changes on the current lists gives the lists at the start of any file. This
-module must not depend on files: times are given as log indexes.
+The replicated state is saved at the start of every binlog file, so that a new node can start from
+there. To save space, these long and rarely changing lists are left out, and the old value is
+recorded at each change instead. Undoing the changes on the current lists gives the earlier lists.
+Points in time are given as Raft log indexes.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -54,18 +54,21 @@ class ConfigChangeHistory:
         return iter(self._changes)
 
     def on_new_binlog_file(self) -> None:
-        """Note that a new binlog file began, so that the next change of each user, server, member
-        or backup is recorded again.
+        """Reset the tracking of configuration changes when a new binlog file begins. Only the first
+        change of each user, listener, node or backup per binlog file needs its previous value
+        saved.
         """
         self._noted.clear()
 
     def record_previous_value(
         self, index: int, changed: ConfigListItem, before: ConfigListItem | None
     ) -> None:
-        """Record the previous value of a user, server, member or backup, unless it was already
-        recorded since the current binlog file began.
+        """Save the previous value of a changed user, listener, node or backup, so that the
+        configuration at the start of the current binlog file can be rebuilt. Only an item's first
+        change per binlog file is saved.
 
-        `changed` identifies the item. `before` is its old value, or None if the item is new.
+        `changed` identifies the item, and `before` is its old value, or None if the item is new.
+        `index` is the Raft log index of the change.
         """
         key = _get_config_item_key(changed)
         if key in self._noted:
@@ -98,8 +101,9 @@ class ConfigChangeHistory:
         members: Mapping[int, MemberAttributes],
         backups: Mapping[str, BackupNote],
     ) -> None:
-        """Restore the users, servers, members and backups in the state saved for a binlog file's
-        start, by undoing all later changes on the current lists.
+        """Fill in the users, listeners, nodes and backups in `start`, a state that was saved
+        without these lists when a binlog file began. The lists are rebuilt from their current
+        values by undoing all later changes.
         """
         if not start.whole_version:
             return

@@ -68,7 +68,7 @@ def try_apply_batch_fast(
         return None
     runs = [
         (run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs[:]
-    ]  # The slice is taken because iterating over a list is faster than over a protobuf field.
+    ]  # `[:]` turns the repeated protobuf field into a list, which is faster to iterate over.
     gtids = _add_gtids(state, meta, runs)
     if gtids is None:
         return None
@@ -95,8 +95,9 @@ def try_apply_batch_fast(
 
 
 def _continues_open_binlog(state: RelayStateData, meta: EventBatch) -> bool:
-    """Return whether this batch of events is the next one from the current connection to the
-    source, continues the open binlog file, and has only whole transactions.
+    """Return whether this batch of binlog events is the next one expected from the current source
+    connection, continues the current binlog file without a gap, and contains only whole
+    transactions.
     """
     if not state.session or not state.files:
         return False
@@ -119,10 +120,11 @@ def _continues_open_binlog(state: RelayStateData, meta: EventBatch) -> bool:
 
 
 def _add_gtids(state: RelayStateData, meta: EventBatch, runs: Sequence[GtidRange]) -> bytes | None:
-    """Add the batch's transactions to the executed GTID set, and return their encoded GTIDs.
+    """Add the GTID ranges `runs` of a batch of binlog events to the executed GTID set, and return
+    them as an encoded GTID set.
 
-    Returns None, with nothing changed, unless all of them are new. This function changes the state,
-    so no other check may follow it.
+    Returns None, with nothing changed, if a GTID is invalid or already executed. Call this after
+    all other checks of the batch, because it modifies `state`.
     """
     if not runs:
         return None

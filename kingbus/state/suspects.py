@@ -1,8 +1,10 @@
-"""Remembers which database servers may have other rows than the source, and why.
+"""Remembers which database servers are "suspect", meaning that their rows may differ from the
+source's, for example after a crash or filtered replication.
 
-Such a server is *suspect*. Its GTID set and its present settings can look right, so the reason is
-stored in the log. It is stored under the server's identity, and outlives a restart, a new address
-and `instance remove`. The edits here change a copy of the choice, which the caller then proposes.
+Such a server's GTID set and settings can look right, so the reason is stored in the Raft log under
+the server's UUID. The mark outlives a restart, a new address and `kingbus instance remove`. The
+functions here edit a copy of the `SourceChoice` record, which the caller then proposes through
+Raft.
 """
 
 from dataclasses import dataclass
@@ -17,8 +19,8 @@ SERVER_HISTORY_RECORDS_MAX: Final = 256
 SUSPECT_REASON_CHARS_MAX: Final = 300
 WIPED_SERVER_REASON: Final = "it was wiped, or was found to lack tables"
 COMPARISON_REASON_PREFIX: Final = "a comparison found"
-"""The first words of the recorded reason for distrusting a server, if a comparison of tables has
-shown that its rows differ.
+"""The first words of the reason that is recorded when `kingbus instance verify` finds that a
+database server's rows differ from another server's.
 """
 SKIPPED_TRANSACTIONS_REASON: Final = "its recovery has left transactions out"
 """The reason that is recorded for distrusting a server's rows after a point-in-time recovery of the
@@ -67,8 +69,9 @@ class ServerObservation:
 
 
 def find_server_record(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:
-    """Find a server's record by its identity, or else by its address. Returns a blank record if
-    there is none.
+    """Return the cluster's record of a database server's restarts and possible data loss. The
+    server is looked up by `identity` (its UUID), or by `address` if `identity` is empty. Returns a
+    blank record if there is none.
     """
     name, value = ("identity", identity) if identity else ("address", address)
     found = (each for each in choice.servers if value and getattr(each, name) == value)
@@ -118,8 +121,9 @@ def _restore_skipped_transactions(choice: SourceChoice, identity: str) -> bool:
 def mark_server_suspect(
     choice: SourceChoice, identity: str, reason: str, address: str = ""
 ) -> None:
-    """Record that a server's rows may differ from the source's, keeping any earlier reason. Raises
-    TooManySuspectsError.
+    """Record that the rows of the database server with the UUID `identity` may differ from the
+    source's. An earlier reason is kept in preference to `reason`. Raises TooManySuspectsError if
+    there is no room for another record.
     """
     record = _find_or_add_record(choice, identity, address)
     record.suspect = record.suspect or reason
@@ -127,8 +131,8 @@ def mark_server_suspect(
 
 
 def clear_suspect_mark(choice: SourceChoice, identity: str) -> None:
-    """Remove the record that a server's rows may differ from the source's, because the server is
-    known to have all rows again.
+    """Remove all warnings that the rows of the database server with the UUID `identity` may differ
+    from the source's. Call this once the server is known to have the right rows.
     """
     for record in choice.servers:
         if record.identity == identity:
@@ -145,8 +149,8 @@ def clear_suspect_mark(choice: SourceChoice, identity: str) -> None:
 
 
 def reset_reseeded_server_record(choice: SourceChoice, identity: str) -> None:
-    """Forget all doubts and checks about a server's rows, because a fresh copy of the data has
-    replaced those rows.
+    """Reset a database server's record of restarts, table comparisons and possible data loss, after
+    the server's data has been replaced by a fresh copy from another server.
     """
     number = find_server_record(choice, identity).suspect_number
     clear_suspect_mark(choice, identity)
@@ -159,9 +163,10 @@ def reset_reseeded_server_record(choice: SourceChoice, identity: str) -> None:
 
 
 def needs_shutdown_check(record: ServerRecord, sighting: ServerObservation) -> bool:
-    """Return whether the server's last shutdown must be examined.
+    """Return whether kingbus must find out if a database server's last shutdown was a crash.
 
-    That is the case if it has restarted with flush settings under which a crash can lose rows.
+    That is the case if the newly observed start time differs from the recorded one, and the
+    server's flush settings allow a crash to lose committed rows.
     """
     has_restarted = record.started not in {0, sighting.started}
     return has_restarted and bool(record.lax_flushing or sighting.lax_flushing)
@@ -323,8 +328,9 @@ def _find_or_add_record(choice: SourceChoice, identity: str, address: str = "") 
 
 
 def _drop_oldest_record(choice: SourceChoice) -> None:
-    """Make room for a new server record by dropping the oldest record of a server that is no longer
-    in use and whose rows are not in doubt.
+    """Make room in the full list of database server records by dropping the oldest record of a
+    server that the cluster no longer manages and that is not suspected of having wrong rows. Raises
+    TooManySuspectsError if there is none.
     """
     kept = {choice.server_uuid, *(each.identity for each in choice.instances)}
     others = [each for each in choice.servers if each.identity not in kept]

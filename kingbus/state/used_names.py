@@ -38,20 +38,23 @@ class BinlogNameRange(NamedTuple):
 
 
 class UsedBinlogNames(Mapping[str, int]):
-    """Remembers the name of every binlog file that was ever served, oldest first, so that no name
-    is used twice.
+    """The names of all binlog files that the relay has ever served, oldest first, including purged
+    files, so that no name is used twice.
 
-    Each name maps to its file's epoch, a number that rises with each change of source.
+    As a mapping, it gives for each name the file's epoch, a number that rises with each change of
+    source.
     """
 
     def __init__(self, names: Iterable[tuple[str, int]] = ()) -> None:
         self.runs: list[BinlogNameRange] = []
         self.count = 0
-        """The number of binlog file names ever used, which is also the ordinal of the newest
-        file.
+        """How many binlog files the relay has ever had. Files are numbered from 1, so this is also
+        the newest file's sequence number.
         """
         self.first_ordinals: list[int] = []
-        """The ordinal of the first binlog file in each range of consecutively numbered files."""
+        """For each range of consecutively named binlog files in `runs`, the relay's sequence number
+        (counted from 1) of the range's first file.
+        """
         self._by_pattern: dict[tuple[str, int], list[tuple[int, int]]] = {}
         """An index for looking up a binlog file by name. It maps a base name and digit count, such
         as ("binlog.", 6), to a sorted list with the first file number and the list index of each
@@ -96,8 +99,8 @@ class UsedBinlogNames(Mapping[str, int]):
         self._next_in_run = pattern, number + run.length
 
     def ordinal(self, name: str) -> int:
-        """Return the ordinal (1 for the first file ever) of the binlog file that replicas see under
-        this name, or 0 if the name is unused.
+        """Return the position of the binlog file `name` among all files that the relay has ever
+        served, counting from 1. Returns 0 if the name was never used.
         """
         pattern, number = _split_file_name(name)
         starts = self._by_pattern.get(pattern, ())
@@ -109,21 +112,24 @@ class UsedBinlogNames(Mapping[str, int]):
         return self.first_ordinals[index] + offset if offset < self.runs[index].length else 0
 
     def find_name_range(self, ordinal: int) -> tuple[int, int]:
-        """Find the range of consecutively numbered binlog files that contains this file. Returns
-        the range's index and the file's offset in the range.
+        """Locate the relay's `ordinal`-th binlog file (counting from 1) in `runs`, the list of
+        ranges of consecutive file names. Returns the range's index and the file's offset within the
+        range.
         """
         assert 0 < ordinal <= self.count, (ordinal, self.count)
         index = bisect_right(self.first_ordinals, ordinal) - 1
         return index, ordinal - self.first_ordinals[index]
 
     def name(self, ordinal: int) -> str:
-        """Return the name under which replicas see the binlog file with this ordinal."""
+        """Return the name under which replicas see the relay's `ordinal`-th binlog file, counting
+        from 1.
+        """
         index, offset = self.find_name_range(ordinal)
         return self.runs[index].name(offset)
 
     def list_name_ranges_before(self, ordinal: int) -> list[BinlogNameRange]:
-        """Return the names of all binlog files before the file with this ordinal, as ranges of
-        consecutive numbers.
+        """Return the names of all binlog files before the relay's `ordinal`-th file, as ranges such
+        as binlog.000001 to binlog.000900.
         """
         if ordinal <= 1:
             return []
@@ -173,8 +179,8 @@ class SourceFileCreationTimes(Mapping[str, int]):
 
 
 def _split_file_name(name: str) -> tuple[tuple[str, int], int]:
-    """Split a binlog file's name into its base name with the number of digits, and its number. A
-    name without a numeric suffix has 0 digits.
+    """Split a binlog file name into its pattern and its number: "binlog.000043" gives (("binlog.",
+    6), 43), where 6 is the number of digits. A name without a numeric suffix gives ((name, 0), 0).
     """
     found = _NUMBERED_FILE_PATTERN.fullmatch(name)
     return ((name, 0), 0) if found is None else ((found[1], len(found[2])), int(found[2]))

@@ -56,16 +56,16 @@ and no row, such as COMMENT or ROW_FORMAT.
 
 @dataclass(frozen=True, slots=True)
 class ColumnChange:
-    """The change of one column. `old_name` is empty for an added column, and `new_name` for a
-    dropped one.
+    """One column that a DDL statement adds, drops, renames or redefines. `old_name` is empty for an
+    added column, and `new_name` is empty for a dropped column.
     """
 
     old_name: str
     new_name: str
     new_definition: ColumnSpec | None = None
     is_conditional: bool = False
-    """Whether the clause has IF EXISTS or IF NOT EXISTS, which MariaDB logs even if nothing
-    changed.
+    """Whether the ALTER TABLE clause for this column has IF EXISTS or IF NOT EXISTS. MariaDB writes
+    such a clause to the binlog even if it changed nothing.
     """
 
 
@@ -85,24 +85,26 @@ class DdlTableEffects:
     columns_with_changed_default: set[str] = field(default_factory=set)
     """The columns whose default ALTER COLUMN sets or drops, in lower case."""
     adds_constraint: bool = False
-    """Whether the statement adds a unique key, foreign key or check, which other rows could have
-    violated.
+    """Whether the DDL statement adds a unique key, foreign key or CHECK constraint. Rows from
+    before the statement may violate the new constraint.
     """
     changes_primary_key: bool = False
     """Whether the statement adds or drops the primary key."""
     reorganizes_list_partitions: bool = False
-    """Whether the statement changes the value lists of partitions, which drops the rows that fit no
-    list.
+    """Whether the DDL statement redefines LIST partitions with REORGANIZE PARTITION, which deletes
+    the rows whose values are in none of the new lists.
     """
     charset: str = ""
-    """The table's new default character set."""
+    """The default character set that the DDL statement gives the table, or "" if the statement
+    names none.
+    """
     converts_charset: bool = False
     """Whether the statement has CONVERT TO CHARACTER SET. Such a conversion also counts as possibly
     changing the stored rows, unless the target is utf8mb4, which can only widen columns.
     """
     uses_in_place_algorithm: bool = False
-    """Whether the statement's ALGORITHM forbids copying the table, so that no stored value has
-    changed.
+    """Whether the ALTER TABLE has ALGORITHM=INSTANT, INPLACE or NOCOPY. These algorithms cannot
+    convert data, so no stored column value has changed.
     """
     like_table: Table | None = None
     """The table whose definition a CREATE TABLE ... LIKE copies."""
@@ -228,8 +230,8 @@ class _TableDdlParser:
                 found.columns_with_changed_default.add(name)
         elif reader.consume_if_sequence("CONVERT", "TO"):
             self._parse_table_options()
-            # Count a character set conversion as a new constraint, because unique keys may collide
-            # in the new collation.
+            # Treat CONVERT TO CHARACTER SET like adding a constraint, because values of a unique
+            # key that were distinct may be equal in the new collation.
             found.converts_charset = found.adds_constraint = True
             found.row_change_reason = (
                 found.row_change_reason
@@ -244,7 +246,8 @@ class _TableDdlParser:
     def _parse_partition_clause(self) -> None:
         reader = self._reader
         if (verb := reader.advance()) == "REORGANIZE":
-            # New RANGE partitions must cover the old ranges, but new LIST partitions need not.
+            # Look for VALUES IN, which marks LIST partitions. Reorganizing those can delete rows,
+            # whereas new RANGE partitions must cover all of the old ranges.
             while reader.has_more_tokens:
                 self._found.reorganizes_list_partitions |= reader.advance() == "IN"
         elif verb not in _HARMLESS_PARTITION_VERBS:
@@ -272,8 +275,8 @@ class _TableDdlParser:
                 found.row_change_reason = f"{key} may change rows"
 
     def _skip_non_column(self) -> bool:
-        """Consume the next element if it is a key, a constraint or another non-column; return
-        whether it was.
+        """Skip the next item of a CREATE TABLE or ALTER TABLE if the item is not a column, but for
+        example an index or a constraint. Returns whether an item was skipped.
         """
         reader = self._reader
         if reader.peek_keyword() not in _NON_COLUMN_KEYWORDS and (

@@ -1,4 +1,6 @@
-"""Recognizes the changes that servers and tools log as statements although the format is ROW."""
+"""Recognizes housekeeping statements that appear in the binlog as SQL text even with
+binlog_format=ROW, such as the writes of pt-table-checksum or Amazon RDS.
+"""
 
 from enum import Enum, auto
 from typing import Final
@@ -28,9 +30,13 @@ class InternalStatementKind(Enum):
     """
 
     EMPTYING = auto()
-    """A server logs that it has lost the rows of a MEMORY table, as happens at a restart."""
+    """The DELETE that a server writes to the binlog on its own after a MEMORY table has lost its
+    rows, as happens at a restart.
+    """
     RDS = auto()
-    """Amazon RDS writes plain values to a table in `mysql`, which cannot have triggers."""
+    """A statement with which Amazon RDS writes literal values to one of its `mysql.rds_*` tables.
+    Tables in the `mysql` schema cannot have triggers, so nothing else changes.
+    """
     CHECKSUM = auto()
     """The statement is one with which pt-table-checksum writes to its table of results."""
 

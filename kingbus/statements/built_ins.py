@@ -1,7 +1,8 @@
-"""Lists the words that can precede a parenthesis without calling a stored function.
+"""Lists the SQL keywords and built-in functions, so that `word(` in a binlog statement can be told
+from a call of a stored function, which might change other tables.
 
-A word that is missing here only causes a needless warning or refusal. Functions that only MySQL or
-only MariaDB ever had are omitted: in MySQL, for example, NEXTVAL is a common name for a stored
+A word that is missing here only causes a needless warning or refusal. Functions that exist in only
+one of MySQL and MariaDB are omitted: in MySQL, for example, NEXTVAL is a common name for a stored
 function.
 """
 

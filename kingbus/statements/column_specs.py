@@ -30,8 +30,8 @@ _CURRENT_TIMESTAMP_PATTERN: Final = re.compile(
     r"(\(*)(?:CURRENT_TIMESTAMP|NOW|LOCALTIME(?:STAMP)?)(?:\((\d?)\))?\)*"
 )
 _SIZE_DIGITS_MAX: Final = 20
-"""The most digits in a type's size. No server accepts more, and `int` fails for thousands of
-digits.
+"""The maximum number of digits in a column type's size, such as the 255 of VARCHAR(255). No server
+accepts more, and Python's `int` raises an error for thousands of digits.
 """
 _EMPTY_JSON_BY_FUNCTION: Final = {"JSON_OBJECT": "'{}'", "JSON_ARRAY": "'[]'"}
 _CHARSET_INTRODUCERS: Final = ("N", "_UTF8", "_UTF8MB3", "_UTF8MB4", "_LATIN1", "_ASCII")
@@ -48,7 +48,9 @@ _PLAIN_ASCII_TEXT_PATTERN: Final = re.compile(r"[\w .,:/@+-]*", re.ASCII)
 
 @dataclass(slots=True, kw_only=True)
 class ColumnSpec:
-    """A column as a DDL statement defines it. `type` is a type name as in `information_schema`."""
+    """A column's definition, as parsed from a CREATE TABLE or ALTER TABLE. `type` is spelled as in
+    information_schema.columns.data_type, such as "varchar".
+    """
 
     name: str
     type: str
@@ -60,8 +62,8 @@ class ColumnSpec:
     charset: str = ""
     """The column's character set, or an empty string if the column uses the table's default."""
     default: str | None = ""
-    """The default as an SQL constant; empty if there is no default, and None if its value is
-    unknown.
+    """The column's DEFAULT value as an SQL literal; "" if the column has no default, and None if
+    the value cannot be determined from the DDL.
     """
     defaults_to_current_timestamp: bool = False
     """Whether the column's default is CURRENT_TIMESTAMP (or a synonym such as NOW()), with the same
@@ -77,8 +79,9 @@ class ColumnSpec:
 
 
 def consume_clause_keywords(reader: StatementReader) -> Iterator[str]:
-    """Consume the tokens up to the next comma or closing parenthesis, and yield the upper-case
-    keyword of each token that is not inside parentheses.
+    """Consume the rest of one clause of a DDL statement, up to the next comma or closing
+    parenthesis. Yield each token's upper-case keyword ("" for a value or quoted name), skipping
+    anything in nested parentheses.
     """
     while reader.has_more_tokens and reader.peek_keyword() not in {",", ")"}:
         if (key := reader.advance()) == "(":
@@ -88,7 +91,9 @@ def consume_clause_keywords(reader: StatementReader) -> Iterator[str]:
 
 
 def read_column(reader: StatementReader) -> ColumnSpec:
-    """Read a column's name and definition. Raises RefusedStatementError."""
+    """Parse one column's name and definition in a CREATE TABLE or ALTER TABLE. Raises
+    RefusedStatementError if the text cannot be parsed.
+    """
     spec = _read_type(reader, reader.name().table)
     for key in consume_clause_keywords(reader):
         match key:
@@ -98,7 +103,8 @@ def read_column(reader: StatementReader) -> ColumnSpec:
                 spec.is_nullable = reader.peek_keyword(-2) != "NOT"
             case "DEFAULT" if reader.peek_keyword(-2) != "SET":
                 _read_default(reader, spec)
-            # Stop at PARTITION BY, which follows the last column clause without a comma.
+            # BY can only be part of PARTITION BY here, which follows an ALTER TABLE's last column
+            # definition without a comma. Skip the partitioning clause.
             case "BY":
                 reader.skip_remaining_tokens()
             case "AS":
@@ -193,18 +199,19 @@ def _is_session_independent(constant: str, spec: ColumnSpec) -> bool:
     if constant == "NULL":
         return True
     if constant.startswith("_") and re.search("binary|blob|bit", spec.type + spec.charset):
-        # A binary default stores the bytes of the client's character set, which are known only for
-        # ASCII.
+        # For a binary column, a string default is stored as the bytes of the DDL client's character
+        # set. Those bytes are certain only if the string is pure ASCII.
         return bytes.fromhex(constant.split("'")[1]).isascii()
     match spec.type:
-        # Accept only a string as the default of an ENUM or SET, because MySQL reads a number as a
-        # member's name, and MariaDB as a member's index.
+        # The default of an ENUM or SET column is unambiguous only if it is a string, because MySQL
+        # reads a number as a member's name, and MariaDB as a member's index.
         case "enum" | "set":
             return constant.startswith(("'", "_"))
         case "date":
             return bool(_DATE_LITERAL_PATTERN.fullmatch(constant))
-        # Accept only a time without a zone offset or surplus fraction digits, because the effect of
-        # both depends on the session.
+        # A time default is unambiguous only without a time zone offset and without more fractional
+        # digits than the column has, because converting or rounding the value depends on session
+        # settings.
         case "time" | "datetime" | "timestamp":
             found = _TIME_LITERAL_PATTERN.fullmatch(constant)
             return found is not None and len(found[1] or "") <= sum(spec.sizes)
@@ -219,7 +226,9 @@ def _peek_token_text(reader: StatementReader) -> str:
 
 
 def _read_string_literal(reader: StatementReader) -> str | None:
-    """Read adjacent string literals as one string, or return None if no string is next."""
+    """Consume the next SQL string literal and return its unescaped value, joining adjacent literals
+    as MySQL does ('a' 'b' is 'ab'). Returns None if the next token is not a string.
+    """
     parts = []
     while (text := _peek_token_text(reader)).startswith(("'", '"')):
         reader.advance()
@@ -242,7 +251,8 @@ def _read_default_constant(reader: StatementReader) -> str | None:
     way.
     """
     if reader.consume_if_any("("):
-        # With ANSI_QUOTES, double quotes enclose a column name.
+        # Do not take `DEFAULT ("x")` for a string constant, because with sql_mode ANSI_QUOTES the
+        # double quotes enclose a column name.
         is_name = _peek_token_text(reader).startswith('"')
         inner = None if is_name or reader.peek_keyword() == "(" else _read_default_constant(reader)
         is_all = reader.peek_keyword() == ")"

@@ -1,4 +1,6 @@
-"""Describes the schema history of one table, and of its columns, between two points of the log."""
+"""Describes how DDL statements changed one table and its columns between two positions in the
+binlog.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -40,9 +42,10 @@ class LoggedDdlStatement:
 
 @dataclass(slots=True, eq=False)
 class ColumnHistory:
-    """The history of one column, from its `old_name` name to its `new_name` name.
+    """What a series of DDL statements did to one column, which was called `old_name` before them
+    and `new_name` after them.
 
-    `old_name` is empty if the column was added, and `new_name` is empty if it was dropped.
+    `old_name` is empty if the column was added, and `new_name` is empty if the column was dropped.
     """
 
     old_name: str
@@ -72,7 +75,8 @@ def trace_column_changes(
     columns, dropped = [ColumnHistory(name, name) for name in names or ()], list[ColumnHistory]()
     seen, guess = set[str](), iter(guesses)
     for step in steps:
-        # All clauses of a statement refer to the column names from before the statement.
+        # Look columns up by their names from before this ALTER TABLE, because all of its clauses
+        # refer to those names, even if an earlier clause renames the column.
         before = {each.new_name.lower(): each for each in columns}
         placed: list[tuple[ColumnHistory, str | None]] = []
         for change in _filter_applied_column_changes(
@@ -154,29 +158,33 @@ def final_column_definitions(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShadowCopy:
-    """The shadow table of an online schema change, which has replaced the original table."""
+    """A copy of a table (shadow table) that an online schema change tool such as gh-ost built, and
+    then renamed to replace the original table.
+    """
 
     shadow: Table
     create_table_position: int
-    """The index, in the DDL history, of the CREATE TABLE statement that created the shadow
-    table.
+    """The zero-based position, among the DDL statements read from the binlog, of the CREATE TABLE
+    that created the online schema change's copy of the table.
     """
     swap_statement: LoggedDdlStatement
     is_made_by_known_tool: bool
-    """Whether the binlog shows that a known online schema change tool, such as gh-ost, made the
-    copy. Such tools copy values unchanged.
+    """Whether the binlog shows that this table copy was made by a known online schema change tool,
+    such as gh-ost. Such tools copy column values unchanged.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SchemaHistory:
-    """The schema history of a table. `table` is its name at the end, or None if it was dropped."""
+    """The DDL changes of one table over a range of the binlog. `table` is the table's name at the
+    end of the range, or None if the table was dropped.
+    """
 
     table: Table | None
     table_names: tuple[Table, ...] = ()
     shadow_copies: tuple[ShadowCopy, ...] = ()
-    """The shadow tables of online schema changes that replaced the table. The DDL statements on
-    these shadow tables count as part of the table's own history.
+    """The copies that replaced this table in online schema changes, such as gh-ost's `_orders_gho`.
+    DDL on these copies counts as DDL on the table itself.
     """
     tables_reusing_name: tuple[tuple[LoggedDdlStatement, Table], ...] = ()
     """The other tables that took over a name that this table had before. Each item has the DDL
@@ -184,25 +192,28 @@ class SchemaHistory:
     """
     steps: tuple[LoggedDdlStatement, ...] = ()
     row_change_reasons: tuple[str, ...] = ()
-    """Reasons why DDL may have changed the table's rows, each as a phrase to follow the table's
-    name.
+    """The reasons why DDL may have changed or removed the table's rows. Each is a phrase such as
+    "was altered since, by ...", which an error message puts after the table's name.
     """
     needs_older_ddl: bool = False
-    """Whether reading older DDL might reveal a former column definition, or the creation of a table
-    copy, that this history lacks.
+    """Whether DDL from earlier in the binlog is needed to complete this table's history: either a
+    changed column's previous definition is unknown, or the CREATE TABLE of a table that replaced
+    this one was not seen.
     """
     initial_columns: tuple[ColumnSpec, ...] | None = None
-    """The definitions of all of the table's columns at the start of this DDL history, or None if
-    the table's CREATE TABLE is not known.
+    """The definitions of all of the table's columns at the start of the examined binlog range, or
+    None if the table's CREATE TABLE was not seen.
     """
     known_initial_columns: Mapping[str, ColumnSpec] = field(default_factory=dict)
-    """The known column definitions at the start of this DDL history, keyed by lower-case column
-    name. Columns that no logged DDL defines are missing.
+    """The table's column definitions at the start of the examined binlog range, by lower-case
+    column name, as far as earlier DDL in the binlog reveals them.
     """
 
     @property
     def shadow_table_names(self) -> tuple[Table, ...]:
-        """The names of the shadow tables that replaced the table."""
+        """The names that the table's copies had during online schema changes, such as gh-ost's
+        `_orders_gho`, before they replaced the table.
+        """
         return tuple(dict.fromkeys(copy.shadow for copy in self.shadow_copies))
 
     @property
@@ -212,7 +223,9 @@ class SchemaHistory:
         )
 
     def final_column_name(self, name: str) -> str | None:
-        """Return a column's name at the end of the history, or None if the column was dropped."""
+        """Return the name that the column `name` has after all DDL statements in this table's
+        history, or None if the column was dropped.
+        """
         found = (
             each.new_name
             for each in trace_column_changes(self.steps)
@@ -221,7 +234,7 @@ class SchemaHistory:
         return next(found, name) or None
 
     def final_column_names(self, names: Sequence[str]) -> list[str]:
-        """Return the names of all columns at the end of the history, given their names at the
-        start.
+        """Given the table's column `names` before the DDL statements in this history, return its
+        column names after those statements, in table order.
         """
         return [each.new_name for each in trace_column_changes(self.steps, names) if each.new_name]

@@ -1,7 +1,8 @@
-"""Follows tables through the logged DDL: renames, alterations and online schema changes.
+"""Follows tables through the DDL statements in the binlog: renames, alterations and online schema
+changes.
 
-A point is a position in the history, given as the number of statements before it. A table that no
-statement creates is assumed to have existed from the start.
+A position ("point") in this history is the number of DDL statements before it. A table whose CREATE
+TABLE is not seen is assumed to have existed from the start.
 """
 
 import re
@@ -28,7 +29,9 @@ _COPYING_TRIGGER_PATTERN: Final = re.compile(
     r"(?is)\bAFTER\s+INSERT\s+ON\b.*?\b((?:REPLACE|INSERT)\s[^(]+)(?:\(([^)]*)\)\s*VALUES\s*)?"
     r"\(((?:\s*NEW\.(?:`[^`]+`|\w+)\s*,?)+)\)"
 )
-"""Matches a trigger that copies each new row unchanged into another table."""
+"""Matches the text of a CREATE TRIGGER that copies each inserted row unchanged into another table,
+as online schema change tools do.
+"""
 
 
 @dataclass(eq=False)
@@ -55,7 +58,9 @@ class _TableLifetime:
     tables_reusing_name: "list[tuple[LoggedDdlStatement, _TableLifetime]]" = field(
         default_factory=list
     )
-    """The other tables that took one of this table's former names."""
+    """The other tables that were created or renamed to a name that this table had before, each with
+    the DDL statement that did so.
+    """
 
     def name_at(self, point: int) -> Table | None:
         return next((name for start, name in reversed(self.names) if start <= point), None)
@@ -65,9 +70,10 @@ class _TableLifetime:
 
 
 def is_shadow_name(shadow: Table, table: Table) -> bool:
-    """Tell whether `shadow` has a name that an online schema change gives its copy of `table`.
+    """Return whether `shadow` is named like the working copy that an online schema change tool
+    makes of `table`, such as `_orders_gho` or `_orders_new` for `orders`.
 
-    The names of pt-online-schema-change, gh-ost, Spirit and LHM are recognized.
+    The naming schemes of pt-online-schema-change, gh-ost, Spirit and LHM are recognized.
     """
     forms = [f"_{table.name}_gho", f"lhmn_{table.name}"]
     forms += [f"{'_' * count}{table.name}_new" for count in range(1, 11)]
@@ -88,14 +94,15 @@ class TableHistory:
         self._unreadable: list[LoggedDdlStatement] = []
         self._dropped_schemas: dict[str, list[LoggedDdlStatement]] = defaultdict(list)
         self._temporary: set[Table] = set()
-        # This set holds the indexes of the DDL statements that may refer to a temporary table.
+        # The positions of the DDL statements whose target is uncertain, because a temporary table
+        # with the same name existed at the time.
         self._ambiguous: set[int] = set()
         self._new_schemas: set[str] = set()
 
     def add_ddl_statement(self, statement: Statement, label: str = "") -> None:
-        """Record the next statement.
+        """Update the history of all tables with the next DDL statement from the binlog.
 
-        `label` names the statement in messages, such as by its GTID.
+        `label` identifies the statement in error messages, for example by its GTID.
         """
         step = LoggedDdlStatement(self.now, label, statement)
         self.now += 1
@@ -223,10 +230,11 @@ class TableHistory:
         )
 
     def _find_table_at_position(self, table: Table, point: int) -> _TableLifetime | None:
-        """Look up the table that had this name after the first `point` DDL statements.
+        """Return the table that had the name `table` after the first `point` DDL statements in the
+        binlog, or None if no table had that name then.
 
-        Unlike `_table_named`, this method does not make an unknown table exist for later
-        statements.
+        A name that was never seen is assumed to be an existing table. Unlike `_table_named`, this
+        method does not remember that assumption.
         """
         table = self._normalize_table_name(table)
         is_known = table in self._holders
@@ -236,11 +244,11 @@ class TableHistory:
         return life
 
     def get_table_name_at(self, table: Table, at: int, point: int) -> Table | None:
-        """Follow a table through renames: return the name at position `point` of the table that was
-        named `table` at position `at`.
+        """Follow a table through renames: given that the table was called `table` after `at` DDL
+        statements of the binlog, return its name after `point` DDL statements.
 
-        A position is a number of DDL statements, and `point` may be earlier or later than `at`.
-        Return None if the table did not exist then.
+        `point` may be earlier or later than `at`. Returns None if the table did not exist at
+        `point`.
         """
         life = self._find_table_at_position(table, at)
         while life and life.successor and at <= life.successor[0].history_position < point:
@@ -292,8 +300,9 @@ class TableHistory:
         )
 
     def get_active_shadow_tables(self, table: Table, at: int) -> set[Table]:
-        """Return the shadow tables that online schema changes of a table are filling after the
-        first `at` DDL statements.
+        """Return the names of the working copies (such as gh-ost's `_orders_gho`) that online
+        schema changes of `table` are filling, as of the moment after the first `at` DDL statements
+        in the binlog.
         """
         life, table = self._find_table_at_position(table, at), self._normalize_table_name(table)
         copies = [
@@ -305,11 +314,11 @@ class TableHistory:
     def get_schema_history(
         self, table: Table, since: int, until: int | None = None
     ) -> SchemaHistory:
-        """Return the DDL history of the table that had this name at position `since`, up to
-        position `until`.
+        """Return how DDL changed a table between two positions in the binlog, following the table
+        through renames and online schema changes.
 
-        A position is a number of DDL statements. The history follows the table through renames and
-        online schema changes.
+        `since` and `until` count DDL statements, and `until` defaults to all statements so far.
+        `table` is the table's name at `since`.
         """
         until = self.now if until is None else until
         life = self._find_table_at_position(table, since) or self._make_unlogged_table_history(
@@ -336,8 +345,9 @@ class TableHistory:
                     )
                 )
             if not is_whole and copy.create_statement and not trace_column_changes(steps):
-                # Take the columns from the shadow table's CREATE TABLE, because
-                # pt-online-schema-change logs the table's whole definition for its copy.
+                # The original table's columns are not fully known, so take them from the CREATE
+                # TABLE of its working copy. pt-online-schema-change creates that copy with the
+                # original's full definition.
                 copied, is_whole = self._column_specs_at_position(
                     copy, copy.create_statement.history_position + 1
                 )
@@ -407,11 +417,10 @@ class TableHistory:
         )
 
     def _is_copy_by_known_tool(self, life: _TableLifetime, shadow: Table) -> bool:
-        """Tell whether a shadow table has gh-ost's name, Spirit's checkpoint table, or a tool's
-        triggers.
+        """Return whether the table copy `shadow` was made by a known online schema change tool.
 
-        The triggers of pt-online-schema-change and LHM are recognized by the prefixes of their
-        names.
+        gh-ost is recognized by the suffix `_gho`, Spirit by its `_chkpnt` table, and
+        pt-online-schema-change and LHM by the names of their triggers on the original table `life`.
         """
         checkpoints = Table(shadow.schema, f"{shadow.name.removesuffix('_new')}_chkpnt")
         triggers = (
@@ -556,10 +565,11 @@ def _columns_decode_alike(own: ColumnSpec, copied: ColumnSpec | None) -> bool:
 
 
 def _find_unclearly_copied_columns(steps: list[LoggedDdlStatement]) -> Iterator[str]:
-    """Yield the columns of a shadow table for which the DDL does not show what was copied into
-    them.
+    """Yield the names of the columns whose copied values are uncertain, given the DDL statements
+    `steps` that an online schema change ran on its copy of a table.
 
-    Tools copy columns by name, and follow a rename only if it is written as CHANGE.
+    Such tools copy columns by name, and follow a renamed column only if the ALTER TABLE uses
+    CHANGE, not RENAME COLUMN.
     """
     columns = trace_column_changes(steps)
     left = {each.old_name.lower() for each in columns if each.old_name}

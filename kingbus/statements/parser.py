@@ -1,4 +1,6 @@
-"""Parses logged SQL just far enough to find a statement's verb, object, tables and effect."""
+"""Parses an SQL statement from the binlog just far enough to find its verb, the kind of object, the
+tables that it changes, and how it changes them.
+"""
 
 from collections.abc import Container
 from enum import IntEnum, auto
@@ -11,7 +13,9 @@ from kingbus.statements.reader import (
 )
 
 ALL_TABLES: Final = "*"
-"""The table name that stands for all tables, used if a statement changes a whole schema."""
+"""The wildcard table name that stands for every table in a schema, for statements such as DROP
+DATABASE.
+"""
 STORED_PROGRAM_KINDS: Final = frozenset(
     {"VIEW", "TRIGGER", "PROCEDURE", "FUNCTION", "EVENT", "PACKAGE", "LIBRARY"}
 )
@@ -29,8 +33,8 @@ _NON_MODIFYING_VERBS: Final = frozenset(
     {"", "BEGIN", "START", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE", "XA", "USE"}
 )
 _DML_MODIFIER_KEYWORDS: Final = ("LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "IGNORE", "INTO")
-"""The modifiers of DML statements. They are reserved words, so no unquoted table name matches
-them.
+"""The keywords that can stand between a DML verb and its table name, as in INSERT IGNORE INTO. They
+are safe to skip, because reserved words cannot be unquoted table names.
 """
 _DML_VERBS: Final = frozenset({"INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT"})
 _ROUTINE_CALLING_VERBS: Final = frozenset({"SELECT", "DO", "CALL"})
@@ -64,8 +68,8 @@ _KEYWORDS_ENDING_FROM_CLAUSE: Final = _KEYWORDS_ENDING_TABLE_LIST | {
     "SELECT",
     "UPDATE",
 }
-"""The words that end a FROM list. All servers reserve them; any other word may be an alias or a
-column.
+"""The keywords that end the list of tables in a FROM clause. Only words that every MySQL and
+MariaDB version reserves are included, because any other word could be an alias or a column.
 """
 _DERIVED_TABLE_KEYWORDS: Final = frozenset({"SELECT", "ORDER", "LIMIT"})
 _TABLE_LIST_STOP_TOKENS: Final = frozenset({",", "UPDATE", "DROP"})
@@ -74,18 +78,27 @@ _SUBQUERY_START_KEYWORDS: Final = frozenset({"SELECT", "WITH", "VALUES", "TABLE"
 
 
 class StatementEffect(IntEnum):
-    """What a statement does to its tables. A greater value means that the statement may do more."""
+    """Classifies what an SQL statement from the binlog does to tables, from NONE (such as BEGIN) to
+    UNREADABLE (could do anything). Members are ordered, so that `max` gives the more far-reaching
+    effect.
+    """
 
     NONE = auto()
     """The statement begins or ends a transaction, or sets a savepoint."""
     ADMINISTERS = auto()
-    """The statement changes accounts, caches or statistics, but no definition or row."""
+    """The statement changes accounts, caches or statistics, as GRANT, FLUSH and ANALYZE TABLE do,
+    but no table definition and no row.
+    """
     DEFINES = auto()
-    """The statement changes definitions, but not the columns or rows of an existing table."""
+    """The statement is DDL that leaves the columns and rows of existing tables alone, such as
+    CREATE TABLE or CREATE INDEX.
+    """
     WRITES = auto()
     EMPTIES = auto()
     ALTERS = auto()
-    """The statement may change table names, columns or rows."""
+    """The statement is DDL that may change an existing table's name, columns or rows, such as ALTER
+    TABLE, RENAME TABLE or DROP TABLE.
+    """
     CALLS = auto()
     """The statement runs a stored program, which may read and write the rows of any table."""
     UNREADABLE = auto()
@@ -110,7 +123,9 @@ class StatementParser:
         self._reader = reader
         # This set holds the names of the statement's common table expressions.
         self._common: set[str] = set()
-        self._depth = 0  # This counter is the number of open parentheses in a list of tables.
+        # The number of parentheses that are currently open while a FROM clause or another list of
+        # tables is being parsed.
+        self._depth = 0
 
     def parse_and_classify(self) -> StatementEffect:
         """Parse as much of the SQL statement as is needed to classify it, and return whether it
@@ -155,8 +170,9 @@ class StatementParser:
         return StatementEffect.NONE if verb in _NON_MODIFYING_VERBS else StatementEffect.UNREADABLE
 
     def _advance(self) -> str:
-        """Consume the next token, and return its upper-case keyword or punctuation mark. After `@`,
-        also skip the variable or host name.
+        """Consume the next SQL token, and return its upper-case keyword or punctuation mark ("" for
+        other tokens). The name after an `@` is consumed too, so that a variable or host name is
+        never mistaken for a keyword.
         """
         key = self._reader.advance()
         if key == "@" and self._reader.next_is_identifier:
@@ -168,8 +184,8 @@ class StatementParser:
             pass
 
     def _skip_to_keyword(self, keys: Container[str]) -> str:
-        """Consume tokens through the first of `keys` outside of parentheses, and return that key or
-        "".
+        """Skip SQL tokens up to and including the first of the keywords `keys` that is not inside
+        parentheses. Returns the keyword found, or "" at the end of the statement.
         """
         depth = 0
         while self._reader.has_more_tokens:
@@ -193,7 +209,8 @@ class StatementParser:
         while reader.consume_if_sequence("SET", "STATEMENT"):
             reader.skip_past("FOR")
         if reader.has_more_tokens:
-            # The verb is "?" if the statement starts with a quoted name or a value.
+            # Use "?" as the verb if the SQL statement begins with a quoted name or a value instead
+            # of a keyword.
             self.verb = self._advance() or "?"
         if self.verb in {"ANALYZE", "EXPLAIN", "DESCRIBE", "DESC"}:
             # ANALYZE and EXPLAIN appear in the binlog only if they really ran the statement that
@@ -212,8 +229,8 @@ class StatementParser:
         return self.verb
 
     def _read_delete_up_to_from(self) -> bool:
-        """Consume a DELETE through its FROM, and return whether it names no tables before the
-        FROM.
+        """Consume a DELETE statement up to and including FROM. Returns True for the form `DELETE
+        FROM ...`, and False for the multi-table form `DELETE t1, t2 FROM ...`.
         """
         self._skip_keywords(*_DML_MODIFIER_KEYWORDS, "QUICK", "HISTORY")
         is_next = self._reader.peek_keyword() == "FROM"
@@ -221,11 +238,11 @@ class StatementParser:
         return is_next
 
     def _read_table_references(self, *, may_return: bool) -> None:
-        """Read a list of tables with arbitrarily nested joins, up to the clause that follows the
-        list.
+        """Parse the table list of an UPDATE or DELETE, including nested joins, and add the table
+        names to `names`.
 
-        RETURNING ends the list only in MariaDB's single-table DELETE. In MySQL it is an ordinary
-        name.
+        With `may_return`, the word RETURNING ends a list of one table, as in MariaDB's DELETE ...
+        RETURNING. In MySQL, RETURNING is an ordinary name.
         """
         reader = self._reader
         self._skip_keywords(*_DML_MODIFIER_KEYWORDS)
@@ -238,14 +255,19 @@ class StatementParser:
             if key == "RETURNING" and may_return:
                 return
             may_return &= key not in {",", "USING", *_JOIN_KEYWORDS}
-            if key == "(":  # Skip a condition, or a list of columns, indexes or partitions.
+            # Skip the parenthesized text, which is a join condition or a list of columns, indexes
+            # or partitions.
+            if key == "(":
                 self._skip_to_keyword({")"})
             elif key == ")":
                 self._depth -= 1
-            # Skip the rest of a derived table, as in ((SELECT …) UNION …).
+            # This keyword continues a subquery in the table list, as in `((SELECT ...) UNION SELECT
+            # ...)`, so skip to the subquery's closing parenthesis.
             elif key in _DERIVED_TABLE_KEYWORDS:
                 self._skip_to_closing_parenthesis()
-            elif key == "FOR":  # Skip an index hint such as FOR JOIN or FOR ORDER BY.
+            # Skip the word after FOR in an index hint, so that the JOIN of `USE INDEX FOR JOIN` is
+            # not taken for a real join.
+            elif key == "FOR":
                 self._advance()
             # In `DELETE FROM aliases USING tables`, the real tables follow USING.
             elif key == "USING" and not is_joined:
@@ -255,13 +277,15 @@ class StatementParser:
                 self.names += self._read_table_factor()
 
     def _read_table_factor(self) -> list[ParsedTableName]:
-        """Read the table that begins an element of a table list. Return no name for a derived
-        table.
+        """Parse the start of one item in a FROM or JOIN list, and return its table name as a
+        one-element list. Returns an empty list if the item is not a real table, such as a subquery
+        or a common table expression.
         """
         reader = self._reader
         while opening := reader.consume_if_any("(", "{"):
             if opening == "{":
-                reader.advance()  # Skip the OJ of ODBC's outer join syntax.
+                # Skip the word OJ in ODBC's outer join syntax, `{ OJ t1 LEFT JOIN t2 ... }`.
+                reader.advance()
                 continue
             self._depth += 1
             if reader.peek_keyword() in _SUBQUERY_START_KEYWORDS:
@@ -279,10 +303,11 @@ class StatementParser:
         self._depth -= 1
 
     def find_tables_read(self, *, may_nest: bool) -> list[ParsedTableName]:
-        """Return the names that follow FROM, JOIN, LIKE and TABLE in the statement.
+        """Return the names of the tables that the SQL statement may read: those after FROM, JOIN,
+        LIKE and TABLE.
 
-        Unless `may_nest` says that there may be a subquery, an INSERT is read only up to its
-        VALUES.
+        If `may_nest` is False, the caller knows that there is no subquery, and parsing of an INSERT
+        stops at VALUES to save time.
         """
         reader, names = self._reader, list[ParsedTableName]()
         is_dml = reader.peek_keyword() in _DML_VERBS
@@ -334,7 +359,8 @@ class StatementParser:
         elif what in _TABLE_LIKE_OBJECT_KINDS:
             first = self._read_table_name()
             self.subject = first if what in STORED_PROGRAM_KINDS else None
-            # In ANALYZE TABLE, UPDATE and DROP introduce the columns of a histogram.
+            # Read the further comma-separated table names, but stop at UPDATE or DROP, because
+            # `ANALYZE TABLE t UPDATE HISTOGRAM ON a, b` lists columns there.
             while (
                 verb not in {"CREATE", "ALTER"}
                 and self._skip_to_keyword(_TABLE_LIST_STOP_TOKENS) == ","
@@ -361,14 +387,18 @@ class StatementParser:
         )
 
     def _read_object_kind(self) -> str:
-        """Read the options after the verb, and return the kind of object, such as TABLE or VIEW."""
+        """Consume the modifiers after CREATE, ALTER or another DDL verb, such as TEMPORARY or
+        DEFINER=..., and return the kind of object, such as TABLE or VIEW.
+        """
         reader = self._reader
         while option := reader.consume_if_any(*_DDL_OPTION_KEYWORDS):
             self.options.add(option)
         key = reader.advance()
         if key in _PROGRAM_OPTIONS:
             while (key := self._advance()) not in STORED_PROGRAM_KINDS:
-                if key == "=":  # Skip the value, because a definer may be named like a keyword.
+                # Skip the value after `=`, because a user name such as in `DEFINER=event` could be
+                # mistaken for the kind of object.
+                if key == "=":
                     reader.advance()
         key = _OBJECT_KIND_SYNONYMS.get(key, key)
         if key not in _DDL_OBJECT_KINDS:
@@ -408,16 +438,18 @@ class StatementParser:
             raise make_unparsable_statement_error()
 
     def _read_alter_table_clauses(self, table: ParsedTableName) -> bool:
-        """Read the rest of an ALTER TABLE, and return whether it only changes indexes or adds
-        partitions.
+        """Parse the clauses of an ALTER TABLE, noting renames and other affected tables. Returns
+        True if the statement only adds or drops indexes, adds partitions, or reorganizes RANGE
+        partitions, so that all columns and rows stay.
         """
         reader, keeps_rest = self._reader, True
         reader.skip_wait_clause()
         while reader.has_more_tokens:
             first, second = reader.peek_keyword(), reader.peek_keyword(1)
             if reader.consume_if_sequence("REORGANIZE", "PARTITION"):
-                # New RANGE partitions must cover the old ranges. New LIST partitions need not, and
-                # then rows are lost.
+                # REORGANIZE PARTITION keeps all rows only for RANGE partitions (VALUES LESS THAN),
+                # which must cover the old ranges. New LIST partitions may omit values, whose rows
+                # are then deleted.
                 self._skip_to_keyword({"INTO"})
                 keeps_rest &= (reader.peek_keyword(3), reader.peek_keyword(4)) == ("VALUES", "LESS")
             else:
@@ -432,8 +464,8 @@ class StatementParser:
             }:
                 if word == "DROP":
                     self.drops_constraint |= reader.peek_keyword() in {"FOREIGN", "CONSTRAINT"}
-                # Record the table of an EXCHANGE PARTITION clause, because it exchanges its rows
-                # with a partition.
+                # Count the table in `EXCHANGE PARTITION p WITH TABLE t` as changed too, because its
+                # rows are swapped with the partition's.
                 elif word == "TABLE":
                     self._read_table_name()
                 elif reader.peek_keyword() not in {"COLUMN", "INDEX", "KEY"}:

@@ -1,8 +1,9 @@
-"""Matches part of a statement, as an operator types it, against statements as servers log them.
+"""Matches the SQL fragment that an operator passes to `kingbus binlog find --statement` against the
+statements in the binlog.
 
-Servers rewrite some statements, and nobody remembers the exact spelling of the others. So case,
-quotes, spacing, comments and optional words are ignored, and a name matches with or without its
-schema. A statement that contains the typed text literally always matches.
+Servers rewrite some statements, and operators rarely remember the exact spelling. So case, quotes,
+spacing, comments and optional words are ignored, and a table name matches with or without its
+schema. A statement that contains the fragment literally always matches.
 """
 
 import re
@@ -49,9 +50,11 @@ _QUOTE_CHARACTERS: Final = ("`", "'", '"')
 
 
 class SearchPhrase:
-    """A search phrase that an operator has typed.
+    """An SQL fragment that an operator searches for in the binlog, matched without regard to case,
+    quotes, spacing and comments.
 
-    Every matching statement contains all of `words`, which are lower-case ASCII.
+    `words` lists lower-case ASCII words that every matching statement contains, for fast
+    pre-filtering.
     """
 
     def __init__(self, text: str) -> None:
@@ -75,8 +78,8 @@ class SearchPhrase:
         self.words = sorted(filter(str.isascii, words - _KEYWORDS_WITH_SYNONYMS))
 
     def matches_statement(self, statement: str, schema: str) -> bool:
-        """Tell whether the phrase occurs in a statement that ran with `schema` as its default
-        schema.
+        """Return whether the operator's search phrase occurs in this SQL statement from the binlog.
+        `schema` is the default database with which the statement ran.
         """
         folded = statement.casefold()
         if self._literal in folded:
@@ -112,9 +115,11 @@ class SearchPhrase:
         return self._patterns[own]
 
     def _drops_same_tables(self, logged: tuple[Table, ...]) -> bool:
-        """Tell whether the typed DROP's tables include those of the logged DROP, or the reverse.
+        """Return whether the DROP statement that the operator searches for matches a DROP in the
+        binlog that names the tables `logged`.
 
-        A server may log a DROP in several parts, or list its tables in another order.
+        They match if either list of tables contains the other, because a server may split one DROP
+        into several binlog statements, or reorder its tables.
         """
         pairs = [
             (typed, table)
@@ -130,8 +135,8 @@ class SearchPhrase:
 
 @lru_cache(maxsize=16)
 def get_cached_search_phrase(text: str) -> SearchPhrase:
-    """Return the `SearchPhrase` for a text, cached because a search needs it for each
-    transaction.
+    """Return the compiled matcher for an SQL fragment that an operator searches for. The matcher is
+    cached, because a binlog search needs it for every transaction.
     """
     return SearchPhrase(text)
 
@@ -143,8 +148,8 @@ def _normalize_sql_text(folded: str) -> str:
 
 
 def _dropped_object_kind(statement: Statement) -> tuple[str, bool] | None:
-    """For a DROP of tables, views or sequences, return the kind and whether it is TEMPORARY; else
-    None.
+    """For DROP TABLE, DROP VIEW or DROP SEQUENCE, return the kind of object and whether the
+    statement has TEMPORARY, such as ("TABLE", False). Returns None for any other statement.
     """
     is_drop = statement.verb == "DROP" and statement.object_kind in {"TABLE", "VIEW", "SEQUENCE"}
     return (statement.object_kind, "TEMPORARY" in statement.modifier_keywords) if is_drop else None

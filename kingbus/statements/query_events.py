@@ -35,8 +35,8 @@ to list. It is written in place of the real list to hide database names, and mak
 replica apply the statement on its own.
 """
 _STATUS_PADDING_BYTE: Final = b"\xff"
-"""An unknown status variable code, used as padding. A server stops reading status variables
-there.
+"""An invalid status variable code, used to pad a rewritten QUERY binlog event to a given length. A
+replica ignores the rest of the status variables when it meets an unknown code.
 """
 
 
@@ -53,7 +53,8 @@ class TransactionBoundary(IntEnum):
 
 _XA_ID_REGEX: Final = rb" X'[0-9a-fA-F]*',X'[0-9a-fA-F]*',-?\d+"
 _XA_COMPLETION_PATTERN: Final = re.compile(rb"XA (?:COMMIT|ROLLBACK)(%b)" % _XA_ID_REGEX)
-# Servers generate these statements themselves, so they contain no comments.
+# The pattern need not allow for SQL comments, because the server itself generates the BEGIN,
+# COMMIT, ROLLBACK and XA statements in the binlog.
 _TRANSACTION_BOUNDARY_PATTERN: Final = re.compile(
     rb"(BEGIN|XA START%b)|(XA END%b)"
     rb"|(COMMIT|ROLLBACK|XA (?:COMMIT|ROLLBACK)%b(?: ONE PHASE)?)"
@@ -63,8 +64,8 @@ _TRANSACTION_BOUNDARY_PATTERN: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class QueryEvent:
-    """A QUERY, QUERY_COMPRESSED or EXECUTE_LOAD_QUERY event. The last kind cannot be encoded
-    again.
+    """A decoded binlog event that carries an SQL statement: QUERY, QUERY_COMPRESSED or
+    EXECUTE_LOAD_QUERY. The `encode_*` methods do not support EXECUTE_LOAD_QUERY.
     """
 
     header_and_post_header: bytes
@@ -74,7 +75,9 @@ class QueryEvent:
 
     @classmethod
     def decode(cls, event: BytesLike) -> "QueryEvent":
-        """Split an event into its parts. Raises MalformedEventError."""
+        """Split a binlog QUERY event, without its checksum, into header, status variables, default
+        database and statement text. Raises MalformedEventError if the event is truncated.
+        """
         if len(event) <= QUERY_STATUS_VARS_OFFSET:
             raise MalformedEventError(TRUNCATED_EVENT_MESSAGE)
         is_load = event[EVENT_TYPE_OFFSET] == EventType.EXECUTE_LOAD_QUERY
@@ -102,8 +105,8 @@ class QueryEvent:
 
     @property
     def has_failed(self) -> bool:
-        """Whether the statement was logged with an error code, which a replica expects to get
-        too.
+        """Whether this QUERY binlog event has a non-zero error code. The statement then failed on
+        the source, and a replica expects the same error when it runs the statement.
         """
         return any(
             self.header_and_post_header[QUERY_SCHEMA_LENGTH_OFFSET + 1 : QUERY_STATUS_LENGTH_OFFSET]
@@ -120,13 +123,15 @@ class QueryEvent:
 
     @property
     def charset(self) -> int:
-        """The number of the client's collation; 0 if unknown."""
+        """The collation id of the session's character_set_client, as recorded in this QUERY binlog
+        event, or 0 if the event does not record it.
+        """
         return self._read_status_integer(_CHARSETS, 2)
 
     @property
     def time_zone(self) -> bytes:
-        """The session's time zone as the Query event records it. The value is empty unless the
-        statement has used the time zone.
+        """The session's time_zone, as recorded in this QUERY binlog event. Empty if the statement
+        did not depend on the time zone.
         """
         at = status_variable_offsets(self.status_variables).get(_TIME_ZONE)
         return (
@@ -137,8 +142,9 @@ class QueryEvent:
 
     @property
     def microseconds(self) -> int:
-        """The microseconds of the statement's NOW() as the Query event records them. The value is 0
-        unless the statement has used them.
+        """The fractional seconds of the statement's start time, in microseconds, as recorded in
+        this QUERY binlog event. Servers record them only if the statement used them, as NOW(6)
+        does; otherwise the value is 0.
         """
         return self._read_status_integer(_MICROSECONDS, 3) or self._read_status_integer(
             _MICROSECONDS_MARIADB, 3
@@ -227,7 +233,8 @@ class QueryEvent:
 
 
 def classify_boundary_statement(text: bytes) -> TransactionBoundary:
-    """Tell whether a statement begins a transaction, ends it, is a marker inside it, or is none of
+    """Classify the text of a binlog statement as beginning a transaction (BEGIN, XA START), ending
+    one (COMMIT, ROLLBACK, XA COMMIT, XA ROLLBACK), marking a point inside one (XA END), or none of
     these.
     """
     found = _TRANSACTION_BOUNDARY_PATTERN.fullmatch(text)
@@ -235,23 +242,26 @@ def classify_boundary_statement(text: bytes) -> TransactionBoundary:
 
 
 def get_completed_xa_id(text: bytes) -> bytes:
-    """Return the ID of the prepared XA transaction that this statement ends, or b"" if there is
-    none.
+    """Return the XA transaction id from a binlog statement XA COMMIT or XA ROLLBACK that completes
+    a prepared transaction. Returns b"" for any other statement.
     """
     found = _XA_COMPLETION_PATTERN.fullmatch(text)
     return found[1] if found else b""
 
 
 def build_minimal_query_body(text: bytes, size: int = 0) -> bytes:
-    """Build the body of a QUERY event that has only this text, padded to `size` bytes."""
+    """Build the body of a QUERY binlog event for the SQL statement `text`, with no default database
+    and no session settings. The body is padded to at least `size` bytes.
+    """
     head = bytes(QUERY_STATUS_LENGTH_OFFSET - HEADER_BYTES)
     status = _STATUS_PADDING_BYTE * (size - len(head) - len(text) - 3)
     return head + len(status).to_bytes(2, "little") + status + b"\0" + text
 
 
 def _replace_status_variable(status: bytes, variable: int, by: bytes) -> bytes:
-    """Replace the Query event's status variable that lists the updated databases, or the variable
-    that names the invoker, with the bytes `by`.
+    """In the status variables `status` of a QUERY binlog event, replace the variable with the code
+    `variable`, including its code byte, by the bytes `by`. Only Q_UPDATED_DB_NAMES and Q_INVOKER
+    are supported.
     """
     start = status_variable_offsets(status).get(variable) if variable in status else None
     if start is None:

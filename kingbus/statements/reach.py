@@ -1,9 +1,8 @@
-"""Finds the functions and views through which a logged change may affect tables that it does not
-name.
+"""Finds the stored functions that a binlog statement may call and the views that it may read.
+Through these, the statement can change tables that it does not name.
 
-These are the functions that the statement calls, and the views that it reads, which may call
-functions too. Unlike the module `statement`, this module also reads the statement's values. That is
-slower, so use it only where the answer matters.
+This analysis also tokenizes the statement's values, so it is slower than the module `statement`.
+Use it only where such indirect changes matter.
 """
 
 import re
@@ -38,16 +37,18 @@ _NO_TOKEN: Final = Token("", "", 0, 0)
 
 @dataclass(slots=True)
 class ReferencedObjects:
-    """The objects that a statement calls and reads.
+    """The names that an SQL statement calls or reads, through which it may affect other tables.
 
-    `functions` lists names that may be stored functions. `tables_read` lists names that may be
-    views, tables, or no object at all.
+    `functions` has the called names that may be stored functions. `tables_read` has the names that
+    are read from, each of which may be a view, a table, or a false match.
     """
 
     functions: dict[Table, None] = field(default_factory=dict)
     tables_read: dict[Table, None] = field(default_factory=dict)
     is_incomplete: bool = False
-    """Whether the statement's text does not reveal what it calls and reads."""
+    """Whether the SQL statement may call or read more than is listed here, because the statement
+    could not be parsed or runs a stored program.
+    """
 
 
 def find_referenced_objects(statement: Statement) -> ReferencedObjects:
@@ -90,8 +91,8 @@ def _collect_referenced_objects(
     if lead is None or not statement.names:
         return
     after_table = statement.names[0].end
-    # Column definitions and the format clauses of LOAD DATA have parentheses, but cannot call
-    # anything.
+    # In CREATE TABLE and LOAD DATA, the first parentheses belong to column definitions or format
+    # clauses, not to function calls. Look for calls only after SELECT, TABLE, VALUES or SET.
     may_call, has_query = verb not in {"CREATE", "LOAD"}, False
     before = deque([_NO_TOKEN] * 3, maxlen=3)
     for number, token in enumerate(tokenize_statement(data, dialect)):
@@ -114,8 +115,9 @@ def _collect_referenced_objects(
 
 
 def _called_name_range(opening: Token, first: Token, second: Token, name: Token) -> slice | None:
-    """Return the byte range of the name before a parenthesis, if it may be a stored function's
-    name.
+    """Given an opening parenthesis and the three SQL tokens before it, return the byte range of the
+    called name, including any schema. Returns None if this cannot be a call of a stored function,
+    for example because the function is built in.
     """
     if name.kind not in _IDENTIFIER_TOKEN_KINDS or second.keyword_or_symbol in _TOKENS_BEFORE_ALIAS:
         return None

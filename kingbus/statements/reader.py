@@ -1,4 +1,5 @@
-"""Tokenizes a logged statement as the source did, using its character set and `sql_mode`.
+"""Splits an SQL statement from the binlog into tokens in the same way as the source server did,
+using the statement's character set and `sql_mode`.
 
 Tokens keep their byte positions, so that parts of the statement can be cut out. Wherever the text
 is ambiguous, the reader raises an error instead of guessing.
@@ -74,7 +75,9 @@ def make_unparsable_statement_error() -> RefusedStatementError:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SqlDialect:
-    """The settings that determine how a statement is split into tokens."""
+    """The settings that determine how an SQL statement is split into tokens: `sql_mode`, the
+    client's collation id, and whether the server is MariaDB.
+    """
 
     sql_mode: int
     charset: int
@@ -86,10 +89,10 @@ class SqlDialect:
 
 
 class Token(NamedTuple):
-    """One token of a statement, with its byte range.
+    """One token of an SQL statement, with its start and end byte offsets.
 
-    `keyword_or_symbol` is a punctuation mark or a possible keyword in upper case, and is empty for
-    all other tokens.
+    `keyword_or_symbol` is the token's text in upper case if the token is punctuation or an unquoted
+    word, and "" for values and quoted or qualified names.
     """
 
     kind: str
@@ -99,8 +102,9 @@ class Token(NamedTuple):
 
 
 class ParsedTableName(NamedTuple):
-    """A table's name in a statement, with the raw bytes of its one or two parts and its range of
-    tokens.
+    """A table name as it occurs in an SQL statement. `raw_name_parts` has the original bytes of the
+    schema (if given) and the table, and the name spans the tokens from `start_token_index` up to
+    `end`.
     """
 
     db: str
@@ -130,17 +134,21 @@ def _token_pattern(sql_mode: int, is_mariadb: bool) -> re.Pattern[bytes]:
 
 
 def _may_contain_non_ascii_space(word: bytes, charset: int) -> bool:
-    """Tell whether a word may contain a non-ASCII space.
+    """Return whether an unquoted SQL word may contain a non-ASCII space, such as latin1's no-break
+    space.
 
-    Some character sets have such a space, which would hide a keyword or change a name. A byte that
-    cannot be decoded may be a space too.
+    A server would split the word there, and so see other keywords or names than kingbus does. A
+    byte that cannot be decoded counts as a possible space.
     """
     text = charsets.decode(word, charset)
     return text is None or bool(re.search(r"[\s\ufffd]", text))
 
 
 def tokenize_statement(text: bytes, dialect: SqlDialect) -> Iterator[Token]:
-    """Split a statement into tokens. Raises RefusedStatementError."""
+    """Yield the tokens of an SQL statement from the binlog, skipping comments. Raises
+    RefusedStatementError if the text is malformed or ambiguous, for example if a quote is never
+    closed.
+    """
     original = text
     if wide := _TWO_BYTE_PATTERNS_BY_CHARSET.get(charsets.codec_for_collation(dialect.charset)):
         text = wide.sub(lambda found: b"\x80" * len(found[0]), text)
@@ -169,14 +177,16 @@ def tokenize_statement(text: bytes, dialect: SqlDialect) -> Iterator[Token]:
 
 
 def possible_dialects(text: bytes, stated: SqlDialect) -> Iterator[SqlDialect]:
-    """Yield each combination of `sql_mode` and server flavor with which the source may have
-    tokenized this statement, starting with the combination that the event states.
+    """Yield each combination of `sql_mode` and server flavor (MySQL or MariaDB) with which the
+    source may have parsed this SQL text. The first is `stated`, the settings taken from the binlog
+    event.
     """
     yield stated
     if b"/*M!" in text:
         yield replace(stated, is_mariadb=False)
-    # After SET STATEMENT, the event has the new `sql_mode`, but the source parsed the text with the
-    # old mode.
+    # For MariaDB's `SET STATEMENT sql_mode=... FOR ...`, the binlog event records the temporary
+    # sql_mode, but the text was parsed with the session's unknown mode. So try each mode that
+    # changes how backslashes are read.
     if b"\\" in text and _may_set_sql_mode(text, stated):
         brackets = stated.sql_mode & MSSQL_SQL_MODE
         for mode in (0, ANSI_QUOTES, NO_BACKSLASH_ESCAPES):
@@ -193,8 +203,8 @@ def possible_dialects_for_event(text: bytes, sql_mode: int, charset: int) -> Ite
         charset=UTF8MB4_COLLATION_ID if charset in {0, charsets.BINARY_COLLATION_ID} else charset,
     )
     yield from possible_dialects(text, stated)
-    # A statement that the server generates itself can be UTF-8, whatever the client's character
-    # set.
+    # Also try UTF-8, because a statement that the server generates itself, such as a rewritten DROP
+    # TABLE, can be in UTF-8 whatever the client's character set.
     is_foreign = not text.isascii() and charsets.codec_for_collation(charset) != "utf-8"
     if (
         is_foreign
@@ -228,7 +238,9 @@ def without_comments(text: str) -> str:
 
 
 class StatementReader:
-    """Reads a statement token by token, on demand. Any method may raise RefusedStatementError."""
+    """A cursor over the tokens of one SQL statement from the binlog, which tokenizes only as far as
+    the caller reads. Any method may raise RefusedStatementError if the text cannot be parsed.
+    """
 
     def __init__(self, text: bytes, database: str, dialect: SqlDialect) -> None:
         self.database = database
@@ -238,7 +250,9 @@ class StatementReader:
         self.data = text
         self._unread = tokenize_statement(text, dialect)
         self._tokens: list[Token] = []
-        self._first = 0  # This is the index of the first token that is still in the buffer.
+        # The index, within the whole SQL statement, of `_tokens[0]`. Older tokens are dropped from
+        # that list to limit memory use.
+        self._first = 0
 
     def _token(self, index: int) -> Token | None:
         if index < self._first:
@@ -313,7 +327,9 @@ class StatementReader:
             raise make_unparsable_statement_error()
 
     def skip_past(self, key: str) -> None:
-        """Consume tokens up to and including the first `key` outside of parentheses."""
+        """Consume SQL tokens up to and including the first keyword or symbol `key` that is not
+        inside parentheses. Raises RefusedStatementError if there is none.
+        """
         depth = 0
         while (taken := self.advance()) != key or depth:
             depth += (taken == "(") - (taken == ")")
@@ -338,7 +354,9 @@ class StatementReader:
         return text[1:-1].replace(text[-1] * 2, text[-1]) if token.kind == "quoted" else text
 
     def name(self, database: str = "") -> ParsedTableName:
-        """Read a table's name. If given, `database` replaces the statement's default database."""
+        """Consume a table name of the form `table` or `schema.table`. An unqualified name gets the
+        schema `database`, or else the statement's default database.
+        """
         start = self.index
         self.consume_if_any(
             "."

@@ -1,5 +1,5 @@
-"""Tracks logged views and triggers, through which a change can affect tables that it does not
-name.
+"""Tracks the views and triggers that DDL in the binlog creates, because a statement that uses them
+can change tables that it does not name.
 """
 
 from typing import Final
@@ -24,11 +24,11 @@ view.
 
 
 class ViewAndTriggerTracker:
-    """Tracks which names are views or have triggers. Pass the statements to `track_statement` in
-    log order.
+    """Tracks which tables have triggers and which names are views, according to the DDL in the
+    binlog. Pass the statements to `track_statement` in binlog order.
 
-    The server may or may not ignore the case of names. To be safe, a lookup ignores case, but a
-    DROP removes only the exact spelling.
+    Whether the source ignores the case of table names is unknown. To be safe, a lookup ignores
+    case, but a DROP removes only the exact spelling.
     """
 
     def __init__(self) -> None:
@@ -46,16 +46,16 @@ class ViewAndTriggerTracker:
         return VIEW_AND_TRIGGER_KEYWORDS if self._known else VIEW_AND_TRIGGER_KEYWORDS[:2]
 
     def writing_has_side_effects(self, db: str, table: str) -> bool:
-        """Tell whether writing to this name may have side effects, because it is a view or has a
-        trigger.
+        """Return whether writing to `db`.`table` may change other tables too, because it is a view
+        or has a trigger. Always True once too many views and triggers exist to track.
         """
         return (
             self._count >= VIEWS_AND_TRIGGERS_MAX or _casefold_table_name(db, table) in self._known
         )
 
     def reading_has_side_effects(self, db: str, table: str) -> bool:
-        """Tell whether reading this name may have side effects, because it is a view that may call
-        functions.
+        """Return whether `db`.`table` is a known view. Reading a view may call stored functions,
+        which can change other tables.
         """
         return any(
             trigger == _VIEW_PLACEHOLDER_NAME
@@ -94,7 +94,11 @@ class ViewAndTriggerTracker:
     def _forget_views_and_triggers(
         self, name: ParsedTableName, only: str | None = None, *, keeps_view: bool = False
     ) -> None:
-        """Forget the triggers and views of a table or schema, or only the trigger named `only`."""
+        """After a DROP or RENAME, forget the triggers on the table `name`, and that `name` is a
+        view. A table name of `*` covers the whole schema.
+
+        With `only`, just the trigger of that name is forgotten. With `keeps_view`, views stay.
+        """
         key, is_schema = _casefold_table_name(name.db, name.table), name.table == ALL_TABLES
         for each in [it for it in self._known if it[0] == key[0]] if is_schema else [key]:
             own = self._known.get(each, set())

@@ -1,8 +1,8 @@
-"""Tells what a logged statement does, and to which tables.
+"""Determines what an SQL statement from the binlog does, and which tables it changes.
 
-A statement is parsed only as far as needed, so the size of the rest does not matter. Tables that
-are changed through a trigger, a function or a view are not found. The module `reach` finds the
-functions and views that may lead to them.
+A statement is parsed only as far as needed, so a huge INSERT costs no more than a small one. Tables
+that are changed through a trigger, a function or a view are not found; the module `reach` finds the
+functions and views involved.
 """
 
 import unicodedata
@@ -64,8 +64,8 @@ class Table:
         return f"{self.schema}.{self.name}"
 
     def may_be_same_table(self, other: "Table") -> bool:
-        """Tell whether two names can refer to the same table, ignoring case and matching
-        ALL_TABLES.
+        """Return whether this name and `other` can refer to the same table. Case is ignored, and
+        the table name `*` matches every table in its schema.
         """
         return self.schema.casefold() == other.schema.casefold() and (
             ALL_TABLES in {self.name, other.name} or self.name.casefold() == other.name.casefold()
@@ -74,8 +74,9 @@ class Table:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Statement:
-    """A parsed logged statement. If parsing failed, the fields have what was found up to that
-    point.
+    """The result of parsing one SQL statement from the binlog: its verb, its effect, and the tables
+    that it changes. If parsing failed, `effect` is UNREADABLE, and the other fields hold what was
+    found before the error.
     """
 
     text: str
@@ -83,8 +84,8 @@ class Statement:
     sql_mode: int
     verb: str
     object_kind: str
-    """The kind of object, such as TABLE, USER or SAVEPOINT. For an XA statement, the word after
-    XA.
+    """The kind of object on which the SQL statement acts, such as TABLE, USER or SAVEPOINT. For an
+    XA statement, this is the word after XA, such as START.
     """
     modifier_keywords: frozenset[str]
     """The modifier keywords of a DDL statement, such as TEMPORARY, UNIQUE or the REPLACE of OR
@@ -94,14 +95,17 @@ class Statement:
     names: tuple[ParsedTableName, ...]
     """The tables that the statement changes, in the order and spelling of its text."""
     renames: tuple[tuple[ParsedTableName, ParsedTableName], ...]
-    """The pairs of an old and a new table name, both of which are also in `names`."""
+    """The (old name, new name) pair of each table that the SQL statement renames. Both names also
+    appear in `names`.
+    """
     defined_object_name: ParsedTableName | None
     """The database, view or stored program that the statement defines."""
     savepoint_name_or_xa_id: str
     """The name of a savepoint, or the id of an XA transaction."""
     may_drop_constraint: bool
     is_uncommitted_alter: bool = False
-    """Whether the statement starts or rolls back a two-phase ALTER of MariaDB, and so changes no
+    """Whether the statement is the START ALTER or ROLLBACK ALTER part of an ALTER TABLE that
+    MariaDB logs in two phases (binlog_alter_two_phase). Only the COMMIT ALTER part changes the
     table.
     """
 
@@ -112,8 +116,8 @@ class Statement:
 
     @property
     def savepoint(self) -> str | None:
-        """The name of the statement's savepoint, normalized because servers ignore case and
-        accents.
+        """The savepoint's name in SAVEPOINT or ROLLBACK TO, upper-cased and without accents,
+        because servers compare savepoint names that way. None for other statements.
         """
         if self.object_kind != "SAVEPOINT":
             return None
@@ -135,7 +139,9 @@ class Statement:
 
     @property
     def has_unknown_tables(self) -> bool:
-        """Whether the statement may change any table, and not only those in `tables`."""
+        """Whether the SQL statement may change tables that are not listed in `tables`, because it
+        calls a stored program or could not be parsed.
+        """
         return self.effect in {StatementEffect.CALLS, StatementEffect.UNREADABLE}
 
     def may_change_table(self, table: Table) -> bool:
@@ -145,8 +151,9 @@ class Statement:
         return self.has_unknown_tables or any(map(table.may_be_same_table, self.tables))
 
     def may_alter(self, table: Table) -> bool:
-        """Tell whether the statement may change the table other than by writing rows, as DDL
-        does.
+        """Return whether the SQL statement may alter, rename, truncate or drop `table`, as opposed
+        to only inserting, updating or deleting rows. An unparsable statement counts as altering
+        every table.
         """
         alters = self.effect in {
             StatementEffect.EMPTIES,
@@ -157,9 +164,10 @@ class Statement:
 
 
 def is_begin(event: bytes) -> bool:
-    """Tell whether a query event is a BEGIN, without parsing it.
+    """Return whether a binlog event (without checksum) is the QUERY event BEGIN.
 
-    Parsing the BEGIN would take longer than everything else in a small transaction.
+    This byte comparison avoids the SQL parser, which would take longer for the BEGIN than all other
+    work on a small transaction.
     """
     return (
         event.endswith(b"\0BEGIN")
@@ -169,7 +177,9 @@ def is_begin(event: bytes) -> bool:
 
 
 def parse_query_event(event: bytes) -> Statement:
-    """Parse the statement in a query event without its checksum. Raises MalformedEventError."""
+    """Parse the SQL statement in a binlog QUERY event, whose trailing checksum must already be
+    removed. Raises MalformedEventError if the event is damaged.
+    """
     type_, plain = event[4], event
     if type_ == EventType.EXECUTE_LOAD_QUERY:
         plain = (
@@ -197,7 +207,9 @@ def parse_query_event(event: bytes) -> Statement:
 
 
 def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:
-    """Parse a decoded statement. `schema` is the default schema for unqualified names."""
+    """Parse the SQL statement `text` to find what it does and which tables it changes. `schema` is
+    the default database for unqualified table names.
+    """
     data = text.encode(errors="replace")
     found, *others = (
         parse(StatementReader(data, schema, dialect), text=text)
@@ -211,8 +223,9 @@ def read_statement(text: str, schema: str, *, sql_mode: int = 0) -> Statement:
 
 
 def parse(reader: StatementReader, *, text: str = "") -> Statement:
-    """Parse a statement in one dialect. The reader keeps the tokens, so that the text can be
-    rewritten.
+    """Parse the SQL statement in `reader`, under the reader's `sql_mode` and character set only. A
+    statement that cannot be parsed gets the effect UNREADABLE instead of raising an error. The
+    caller can reuse the reader's tokens to rewrite the statement.
     """
     found, effect = StatementParser(reader), StatementEffect.UNREADABLE
     with suppress(RefusedStatementError):
@@ -247,7 +260,9 @@ def _merge_alternative_parses(one: Statement, other: Statement) -> Statement:
 
 
 def select_tables_read_by_statement(names: set[str], text: str, *, sql_mode: int = 0) -> set[str]:
-    """Return those of the case-folded table `names` that a statement may read, in any schema."""
+    """Return the subset of the table `names` that the SQL statement `text` may read. The names must
+    be case-folded and without a schema, and match tables in any schema.
+    """
     folded = text.casefold()
     # Drop the table names that do not occur in the statement's text, which avoids tokenizing most
     # statements. Keep any name that contains a quote character, because SQL doubles that character

@@ -1,4 +1,6 @@
-"""Finds the tables that a CREATE TABLE or an ALTER TABLE refers to without changing them."""
+"""Finds the other objects that a CREATE TABLE or ALTER TABLE refers to, such as foreign key
+parents, sequences and the table after LIKE, and removes foreign keys from such statements.
+"""
 
 from dataclasses import dataclass, field
 from typing import Final
@@ -17,8 +19,8 @@ class ForeignKey:
     parent: ParsedTableName
     has_cascading_action: bool
     name: bytes
-    """The constraint's name, unquoted and in lower case, or empty if the server generates the
-    name.
+    """The foreign key's constraint name, unquoted and in lower case; empty if the statement gives
+    no name.
     """
     start_token_index: int
     end: int
@@ -33,14 +35,18 @@ class ForeignKey:
 
 @dataclass(slots=True)
 class TableDdlBody:
-    """The part of a CREATE TABLE or ALTER TABLE that follows the table's name."""
+    """What a CREATE TABLE or ALTER TABLE refers to after the table's name: foreign keys, other
+    tables and sequences, and whether a query fills the table.
+    """
 
     start_token_index: int
     """The index, among the statement's tokens, of the first token after the table's name."""
     required_objects: list[ParsedTableName] = field(default_factory=list)
-    """The objects that must exist: the table after LIKE, and the sequences in default values."""
+    """The objects that must exist for this CREATE TABLE or ALTER TABLE to succeed: the table after
+    LIKE, and the sequences used in default values.
+    """
     merge_union_tables: list[ParsedTableName] = field(default_factory=list)
-    """The tables whose rows a MERGE table shows."""
+    """The underlying tables in the UNION=(...) option of a table with ENGINE=MERGE."""
     foreign_keys: list[ForeignKey] = field(default_factory=list)
     has_query: bool = False
 
@@ -90,7 +96,9 @@ def _starts_sequence_reference(reader: StatementReader, key: str) -> bool:
 
 
 def _read_foreign_key(reader: StatementReader, table: ParsedTableName) -> ForeignKey:
-    """Read a foreign key, after FOREIGN or after REFERENCES in a column's definition."""
+    """Parse a foreign key definition in a CREATE TABLE or ALTER TABLE. The reader must have just
+    consumed FOREIGN, or the REFERENCES of a column definition.
+    """
     back = next((count for count in (2, 3) if reader.peek_keyword(-count) == "CONSTRAINT"), 1)
     start = reader.index - back - (reader.peek_keyword(-back - 1) == "ADD")
     name = _unquote_name(reader.text(reader.index - back + 1, reader.index - 1))
@@ -114,11 +122,11 @@ def _unquote_name(name: bytes) -> bytes:
 
 
 def only_recreates_foreign_keys(reader: StatementReader, keys: list[ForeignKey], body: int) -> bool:
-    """Tell whether an ALTER TABLE only drops foreign keys and adds them again under similar names.
+    """Return whether an ALTER TABLE only drops the foreign keys `keys` and adds them again under
+    names that differ just in leading underscores.
 
-    The names may differ only in their leading underscores. This is how pt-online-schema-change
-    points a child table at the new copy of its parent. `body` is the number of the first token
-    after the table's name.
+    This is how pt-online-schema-change points a child table at the new copy of its parent. `body`
+    is the index of the first token after the table's name.
     """
     start = body
     for key in keys:
@@ -135,9 +143,10 @@ def only_recreates_foreign_keys(reader: StatementReader, keys: list[ForeignKey],
 def remove_foreign_keys_from_text(
     reader: StatementReader, keys: list[ForeignKey], body: int
 ) -> bytes:
-    """Return the statement's text without these foreign keys, or b"" if nothing else remains.
+    """Return the text of a CREATE TABLE or ALTER TABLE with the foreign key clauses `keys` cut out,
+    or b"" if the statement has no other clause.
 
-    `body` is the number of the first token after the table's name.
+    `body` is the index of the first token after the table's name.
     """
     starts = [body, *(key.end for key in keys)]
     ends = [*(key.start_token_index for key in keys), reader.index]

@@ -1,19 +1,18 @@
-"""The writing half of the log: puts records into the active segment, and begins new segments.
+"""Writes the Raft log: appends records to the newest segment file, and starts a new segment file
+when that one is full.
 
-Runs in one thread at a time. Changes files and its own state, and returns a `LogWriteResult` with
-what readers must know. The order of the steps keeps the log safe:
-
-* Everything in the old segment is durable before the new one has its name.
-* The head of a new segment is durable before the file has its name, and the name is durable before
-  anything in the segment counts as written.
-* A file is only removed once a durable newer segment continues without it.
+Only one thread may write at a time. Each write returns a `LogWriteResult` that tells readers what
+changed. This order of steps keeps the log safe in a crash:
+* The old segment is synced before the new segment gets its final file name.
+* A new segment's first records are synced before the file gets that name, and the name is synced
+  before anything in the segment counts as written.
+* A segment file is deleted only after a synced newer segment no longer depends on it.
 * Zeros are written only after the last record, between a write and its sync; see `zeros_ahead`.
 
-After an error of the operating system the content of the disk is unknown, so the process has to
-end; callers raise a FatalStorageError. The exception is a full disk. The writer checks for space
-before it does anything that cannot be undone. If a write within the segment fails, it returns to
-its former position: what reached the file lies after the end and was never acknowledged. A sync
-that fails because the disk is full is as fatal as any other.
+After an operating system error the disk's content is unknown, so callers raise FatalStorageError
+and the process ends. A full disk is the exception: space is checked before any irreversible step,
+and a failed append goes back to the previous end of the file, beyond which nothing was
+acknowledged. A failed sync is always fatal, even on a full disk.
 """
 
 import time
@@ -174,10 +173,11 @@ class Appender:
         self._indexed_whole = True
         self._buffers: list[Buffer] = []
         self._small = bytearray()
-        self._start = 0  # The buffered records will be written at this file offset.
+        # The offset in the Raft log's segment file at which the buffered records will be written.
+        self._start = 0
         self._change: LogWriteResult | None = None
-        # This flag says whether the current write has begun a new segment file, after which the
-        # write cannot be rolled back.
+        # Whether the current append to the Raft log has started a new segment file. If so, the
+        # append can no longer be rolled back when the disk is full.
         self._rolled = False
 
     def create(self) -> None:
@@ -214,7 +214,7 @@ class Appender:
 
     @property
     def active_segment(self) -> Segment:
-        """The segment that is being written."""
+        """The Raft log's newest segment file, to which entries are appended."""
         return self.segments[-1]
 
     @property
@@ -375,9 +375,10 @@ class Appender:
     def _check_disk_space_for_write(
         self, entries: Sequence[Entry], log_start: LogStart | None, *, restart: bool
     ) -> None:
-        """Check that the disk has space for the new segments that a write needs.
+        """Before appending `entries` to the Raft log, check that the disk has room for any new
+        segment files that the append needs.
 
-        Raises DiskFullError, with the log unchanged, if it does not.
+        Raises DiskFullError, with the log unchanged, if there is not enough room.
         """
         # Estimate the size of the write for the worst case, in which compression saves nothing and
         # every entry has the full encoding overhead.
@@ -440,10 +441,12 @@ class Appender:
     def _replace_with_empty_log(
         self, change: LogWriteResult, log_start: LogStart, hard_state: HardState
     ) -> None:
-        """Replace the log with an empty log that begins after `log_start`.
+        """Replace the Raft log with an empty log that begins after `log_start`, as is needed when a
+        Raft snapshot is installed.
 
-        The change is atomic: it takes effect when the new segment's file is renamed. Until then the
-        old log is complete; afterwards the new log start, configuration and hard state apply.
+        The change is crash-safe: it takes effect when the new segment file is renamed into place.
+        Until then the old log is complete; afterwards the new start index, membership and
+        `hard_state` apply.
         """
         self.hard_state = hard_state
         self.log_start = log_start
@@ -460,10 +463,10 @@ class Appender:
         self.last_index = log_start.index
 
     def start_new_segment(self) -> LogWriteResult:
-        """Close the Raft log's current segment file and begin a new file, which repeats Raft's
-        term, vote and commit index.
+        """Close the Raft log's current segment file and start a new file, into which Raft's term,
+        vote and commit index are written again.
 
-        Raises DiskFullError if the disk is full, and the other errors of `append`.
+        Raises DiskFullError if the disk is full, and OSError for other I/O failures.
         """
         before, self._is_of_form = self._is_of_form, False
         try:
@@ -480,8 +483,8 @@ class Appender:
         crash interrupted. One sync mark is appended to the log, and a second is kept in a separate
         file in case the corruption also destroys the first.
         """
-        # Try again to preallocate the next segment file, because the disk may have free space
-        # again.
+        # If preallocating the Raft log's next segment file failed earlier, retry now, because disk
+        # space may have been freed.
         self._preallocate_if_allowed()
         if self._next_ready:
             self.space_exhausted = False
@@ -514,15 +517,15 @@ class Appender:
         self._mark_fd = self._files.open(path, create=not exists, write=True)
 
     def close(self) -> None:
-        """Close the active file. Unsynced data stays unsynced."""
+        """Close the Raft log's open files without syncing them."""
         for fd in (self._fd, self._mark_fd):
             if fd >= 0:
                 self._files.close(fd)
         self._fd = self._mark_fd = -1
 
     def drop_segments_before(self, index: int) -> list[Segment]:
-        """Drop the segment files that hold only Raft log entries below `index` from the list, and
-        return them for deletion.
+        """Remove from `segments` the files that hold only Raft log entries below `index`, and
+        return those segments so that the caller can delete the files.
         """
         keep = max(bisect_right([segment.first_index for segment in self.segments], index) - 1, 0)
         dropped, self.segments = self.segments[:keep], self.segments[keep:]
@@ -636,10 +639,9 @@ class Appender:
 
     @staticmethod
     def _pack_entry(packer: EntryEncoder, entry: Entry) -> CompressedEntryData | None:
-        """Prepare a Raft log entry's data for compression and encryption, or return None to store
-        the data unchanged.
-
-        Raft configuration changes and empty entries are always stored unchanged.
+        """Compress a Raft log entry's data if that pays off, and flag the entry for encryption if
+        encryption is on. Returns None if the data is to be stored unchanged, as membership changes
+        and empty entries always are.
         """
         if entry.type is not EntryType.NORMAL or not entry.data:
             return None
@@ -648,7 +650,7 @@ class Appender:
         return packer.pack(entry.data, entry.checksum)
 
     def _write_buffered_records(self) -> None:
-        """Write all buffered records to the active segment's file."""
+        """Write the buffered Raft log records to the newest segment file, without syncing."""
         self._buffers.append(self._small)
         self._small = bytearray()
         end = write_all(self._files, self._fd, self._buffers, self._start)
@@ -713,12 +715,13 @@ class Appender:
         for closed, _, end, _ in self._unpublished_segment_indexes():
             if closed is segment:
                 return end
-        self._load_index(segment)  # Loading the index also sets `segment.end`.
+        # Load the segment file's offset index only for its side effect of setting `segment.end`.
+        self._load_index(segment)
         return segment.end
 
     def _close_active_segment(self, change: LogWriteResult) -> None:
-        """Close the active segment: write its index after the records, truncate the file and sync
-        it.
+        """Finish the Raft log's newest segment file before a new one is started: append the index
+        of entry offsets, cut off the unused preallocated space, and sync the file.
         """
         segment = self.active_segment
         if self._indexed_whole:
@@ -779,10 +782,9 @@ class Appender:
         self._preallocate_if_allowed()
 
     def _preallocate_if_allowed(self) -> None:
-        """Preallocate the next segment file if the configured disk space (`reserve-data-size`)
-        allows it.
-
-        Without that file the Raft log counts as full, but remains usable.
+        """Preallocate the Raft log's next segment file, unless that would exceed the node's disk
+        budget (`reserve-data-size`). If the disk has no room for the file, the log reports itself
+        as full, but can still be used.
         """
         if self._next_ready:
             return
@@ -797,8 +799,8 @@ class Appender:
             self.space_exhausted = free < self._segment_bytes
 
     def delete_preallocated_segment(self) -> None:
-        """Delete the preallocated file of the next segment. This is safe during a concurrent
-        write.
+        """Free disk space by deleting the empty file that was preallocated for the Raft log's next
+        segment. Another thread may be appending to the log meanwhile.
         """
         with self._taking_next:
             if self._next_ready:
@@ -806,7 +808,9 @@ class Appender:
                 self._next_ready = False
 
     def _allocate_next_segment(self) -> bool:
-        """Allocate the file of the next segment; False when the file system is full."""
+        """Create the Raft log's next segment file and allocate its full size on disk. Returns False
+        if the disk is full.
+        """
         path = self._directory / PREALLOCATED_SEGMENT_FILE
         try:
             fd = self._files.open(path, create=True)
@@ -829,10 +833,10 @@ class Appender:
 def encode_segment_head(
     header: SegmentHeader, log_start: LogStart, hard_state: HardState
 ) -> tuple[bytes, int]:
-    """Encode the beginning of a new segment file: its header, the log's start, and Raft's term,
-    vote and commit index.
+    """Encode the first records of a new Raft log segment file: the file header, the log's start
+    index, and Raft's term, vote and commit index.
 
-    Also returns the CRC of the last record, to which the next record is chained.
+    Returns the bytes and the CRC of the last record, which the next record's header must contain.
     """
     head, crc = header.pack()
     start, crc = pack_record(RecordKind.LOG_START, log_start.pack(), crc)

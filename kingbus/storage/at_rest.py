@@ -61,15 +61,17 @@ __all__ = [
 RECORD_FLAG_COMPRESSED: Final = 1
 RECORD_FLAG_ENCRYPTED: Final = 2
 KNOWN_ENCODING_FLAGS: Final = RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED
-"""All the record flags for compression and encryption that this version knows."""
+"""The bit mask of all flags, in the header of a Raft log record on disk, that this version
+understands: compressed and encrypted.
+"""
 
 COMPRESS_BYTES_MIN: Final = 512
 """Raft log entries below this size are not compressed. They hold single small transactions, for
 which zstd saves only a few dozen bytes.
 """
 COMPRESSION_SAVING_DIVISOR: Final = 16
-"""Data is stored compressed only if that saves at least a sixteenth of its size. A smaller saving
-is not worth decompressing the data for each reader.
+"""Raft log data is stored compressed only if that saves at least 1/16 of its size. A smaller saving
+is not worth the cost of decompressing on every read.
 """
 CACHED_CIPHERS_MAX: Final = 64
 """Each Raft log segment file is encrypted with its own derived key, and at most this many of the
@@ -77,8 +79,8 @@ AES ciphers are cached. The limit is above the number of segments that readers u
 """
 
 ENCODING_OVERHEAD_BYTES_MAX: Final = 36
-"""The maximum number of bytes that compression and encryption add to an entry's data: length,
-nonce, checksum and tag.
+"""The maximum number of bytes by which a Raft log entry grows on disk when it is compressed or
+encrypted: the original length, the CRC32, and AES-GCM's nonce and tag.
 """
 
 _LENGTH_STRUCT = struct.Struct("<I")
@@ -93,25 +95,27 @@ BytesLike = bytes | bytearray | memoryview
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogEncryptionKey:
-    """The key that encrypts the log, derived from the cluster key with the id `key_id`."""
+    """The key that encrypts the Raft log on disk. It is derived from the cluster's shared secret,
+    which `key_id` identifies.
+    """
 
     key_id: str
     key: bytes = field(repr=False)
 
     @classmethod
     def of(cls, secret: ClusterSecret) -> Self:
-        """Derive the log's key from a cluster secret.
+        """Derive the key that encrypts the Raft log on disk from the cluster's shared secret.
 
-        Every node derives the same key from the same secret. The secret cannot be computed from the
-        key.
+        Every node derives the same key from the same secret, and the secret cannot be computed from
+        the key.
         """
         return cls(key_id=secret.key_id, key=_derive_key(secret.key, b""))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogEncodingSettings:
-    """The compression and encryption settings for new entries, which by default are stored
-    unchanged.
+    """Says whether new Raft log entries are compressed and encrypted on disk; by default they are
+    neither.
 
     `level` is the zstd level, or 0 for no compression. Entries are encrypted if `key` is set.
     """
@@ -121,17 +125,21 @@ class LogEncodingSettings:
 
     @property
     def compresses_or_encrypts(self) -> bool:
-        """Whether compression or encryption is enabled."""
+        """Whether new Raft log entries are compressed or encrypted before they are written to
+        disk.
+        """
         return bool(self.level) or self.key is not None
 
     @property
     def key_id(self) -> str:
-        """The id of the encryption key, or "" if entries are not encrypted."""
+        """The id of the key that encrypts new Raft log entries, or "" if encryption is off."""
         return self.key.key_id if self.key is not None else ""
 
 
 PLAIN_LOG_ENCODING: Final = LogEncodingSettings()
-"""The default settings, with which entries are neither compressed nor encrypted."""
+"""The default storage settings, with which Raft log entries are written to disk neither compressed
+nor encrypted.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -156,8 +164,8 @@ class LogEncodingStatus:
 
 
 class Keyring:
-    """The log's encryption keys by id, with a cache of per-segment ciphers. This class is
-    thread-safe.
+    """Holds the keys that encrypt the Raft log on disk, by key id, and caches the AES cipher
+    derived for each segment file. This class is thread-safe.
     """
 
     def __init__(self, keys: Iterable[LogEncryptionKey] = ()) -> None:
@@ -188,7 +196,9 @@ class Keyring:
         )
 
     def cipher(self, key_id: str, segment_id: bytes) -> AESGCM:
-        """Return the cipher for one segment's records. Raises KeyError if the key is unknown."""
+        """Return the AES-GCM cipher for the Raft log segment file `segment_id`, whose key is
+        derived from the key `key_id`. Raises KeyError if that key is unknown.
+        """
         name = (key_id, segment_id)
         with self._lock:
             cipher = self._ciphers.get(name)
@@ -228,7 +238,9 @@ class CompressedEntryData:
 
     @property
     def size(self) -> int:
-        """The number of bytes that the record's body will take on disk."""
+        """The number of bytes that this Raft log entry's data will take on disk, including the
+        length, the checksum and any encryption overhead.
+        """
         size = LENGTH_BYTES + _CRC_STRUCT.size + len(self.body)
         return size + NONCE_BYTES + _TAG_BYTES if self.flags & RECORD_FLAG_ENCRYPTED else size
 
@@ -325,10 +337,11 @@ def decode_record_body(
     term: int,
     entry_type: int,
 ) -> tuple[bytes, int]:
-    """Decrypt, decompress and verify a record's body, and return the entry's data and its CRC32.
+    """Decrypt, decompress and verify a Raft log entry as stored on disk, and return the entry's
+    original data and its CRC32.
 
-    `cipher` is the segment's cipher, which is required if `flags` has SEALED. Raises ValueError
-    with the reason if the body is not what was written.
+    `cipher` is the segment file's cipher, which is required if `flags` has RECORD_FLAG_ENCRYPTED.
+    Raises ValueError if the stored bytes are damaged.
     """
     length = read_original_length(stored)
     if flags & ~KNOWN_ENCODING_FLAGS:

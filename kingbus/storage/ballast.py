@@ -1,9 +1,9 @@
-"""Reserves disk space in a ballast file, which is deleted when the disk is full.
+"""Keeps emergency disk space in a placeholder ("ballast") file, which is deleted when the disk
+fills up.
 
-RocksDB writes when it is opened and when it compacts, so without a little free space the node could
-serve nothing. Entries are applied only while the ballast exists: once it is released, applying
-pauses until there is space for the ballast again. This module must not depend on what fills the
-disk.
+RocksDB must write even when it is only opened or compacts, so without a little free space the node
+could serve nothing. After the file is deleted, the node stops applying Raft log entries until there
+is room to create the file again. This module must not depend on what fills the disk.
 """
 
 from pathlib import Path
@@ -23,10 +23,10 @@ SEGMENT_TO_BALLAST_SIZE_RATIO = 4
 
 
 def ballast_bytes(segment_bytes: int) -> int:
-    """Return the size of the ballast file, which holds disk space that is released when the disk
-    fills up.
+    """Return the size of the ballast file, a placeholder that is deleted to give RocksDB room when
+    the disk fills up.
 
-    The size is a fixed fraction of a Raft log segment's size, within a minimum and a maximum.
+    The size is a quarter of a Raft log segment file's size, but between 8 MiB and 64 MiB.
     """
     return min(
         BALLAST_BYTES_MAX, max(BALLAST_BYTES_MIN, segment_bytes // SEGMENT_TO_BALLAST_SIZE_RATIO)
@@ -34,7 +34,9 @@ def ballast_bytes(segment_bytes: int) -> int:
 
 
 class DiskBallastFile:
-    """The file that reserves space for a full disk. All methods block; use one thread at a time."""
+    """A placeholder file that occupies disk space, so that deleting it gives RocksDB room when the
+    disk is full. All methods block; use one thread at a time.
+    """
 
     def __init__(self, path: Path, size: int, *, files: FileSystem | None = None) -> None:
         self._path = path
@@ -46,9 +48,8 @@ class DiskBallastFile:
         """
 
     def try_reserve_space(self) -> bool:
-        """Create the ballast file if the disk has space for it and a quarter more.
-
-        Returns whether the space is now reserved.
+        """Create the placeholder file that holds emergency disk space, if the free space is at
+        least 1.25 times the file's size. Returns whether the file now exists.
         """
         if self.is_held:
             return True
@@ -75,7 +76,9 @@ class DiskBallastFile:
         return True
 
     def release(self) -> bool:
-        """Delete the ballast file to free its space. Returns False if there was no file."""
+        """Delete the placeholder file, so that its disk space becomes free in an emergency. Returns
+        False if there was no file.
+        """
         self.is_held = False
         try:
             self._files.unlink(self._path)

@@ -67,8 +67,9 @@ BLOCK_PREFIX_BYTES: Final = _ENTRY_COUNT_STRUCT.size + _PART_SIZES_STRUCT.size
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockEntryRange:
-    """Identifies the consecutive Raft log entries that are stored together in one block. An
-    encrypted block can only be decrypted with the same values.
+    """Identifies the consecutive Raft log entries that are stored together in one block of a
+    compacted segment file: `count` entries from index `first`, all of the same term and type.
+    Encryption authenticates these values, so a block decrypts only with the right ones.
     """
 
     first: int
@@ -77,8 +78,8 @@ class BlockEntryRange:
     entry_type: EntryType
 
     def encode_associated_data(self, flags: int) -> bytes:
-        """Return the block's associated data for AES-GCM, which never equals that of a single
-        entry.
+        """Return the associated data with which AES-GCM authenticates a block of Raft log entries.
+        The prefix "block" keeps it distinct from the associated data of a single encrypted entry.
         """
         return _ASSOCIATED_DATA.pack(
             b"block", flags, self.entry_type, self.count, self.first, self.term
@@ -152,9 +153,10 @@ def _heads_fit_table(width: int, lengths: Int64Array) -> bool:
 
 
 def read_block_entry_count(body: BytesLike) -> int:
-    """Return the number of entries in a block's body, which can be read without a key.
+    """Return how many Raft log entries an encoded block of entries contains. The count is never
+    encrypted, so no key is needed.
 
-    Raises ValueError if the number is zero or impossibly large.
+    Raises ValueError if the count is zero or impossibly large.
     """
     count = int.from_bytes(body[: _ENTRY_COUNT_STRUCT.size], "little")
     if not 0 < count <= BODY_BYTES_MAX // (2 * _LENGTH_DTYPE.itemsize):
@@ -175,9 +177,10 @@ def get_block_payload_offset(body: BytesLike) -> int:
 def decode_block(
     body: BytesLike, flags: int, cipher: AESGCM | None, place: BlockEntryRange
 ) -> "DecodedEntryBlock":
-    """Decrypt and parse a block's body, whose checksum the caller has verified.
+    """Decrypt and parse a block of Raft log entries that was read from a compacted segment file.
+    The caller must have verified the block's checksum.
 
-    Raises ValueError with the reason if the body is not a valid block.
+    Raises ValueError if the block is invalid.
     """
     if flags & ~KNOWN_ENCODING_FLAGS or bool(flags & RECORD_FLAG_ENCRYPTED) != (cipher is not None):
         raise ValueError(
@@ -219,7 +222,9 @@ def decode_block(
 
 
 class DecodedEntryBlock:
-    """A decrypted and parsed block of consecutive entries. This class is thread-safe."""
+    """A block of consecutive Raft log entries from a compacted segment file, decrypted and ready
+    for reading single entries. This class is thread-safe.
+    """
 
     def __init__(
         self,
@@ -253,9 +258,11 @@ class DecodedEntryBlock:
         return columns.reshape(width, count).T.tobytes(), starts
 
     def data(self, lo: int, hi: int) -> Iterator[bytes]:
-        """Return an iterator over the data of entries `lo` to `hi` - 1.
+        """Return an iterator over the data of this block's Raft log entries with the indexes `lo`
+        to `hi` - 1.
 
-        Raises ValueError before iteration begins if the heads cannot be decompressed.
+        Raises ValueError at once, not during iteration, if the entries' metadata cannot be
+        decompressed.
         """
         (heads, starts), tails = self._decompressed_metadata, self._tails
         part = slice(lo - self.place.first, hi - self.place.first)

@@ -37,8 +37,8 @@ __all__ = ["BlockReader", "read_block", "read_unverified_block_payloads"]
 
 CACHED_BLOCKS_MAX: Final = 8
 CACHED_BLOCK_BYTES_MAX: Final = 512 << 10
-"""A decoded block of Raft log entries is cached only up to this size. A larger block holds one
-large entry, which no reader asks for twice.
+"""A decoded block of Raft log entries is cached only up to this size. A larger block holds a single
+entry, so a reader does not come back to that block for further entries.
 """
 
 

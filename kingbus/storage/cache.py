@@ -1,4 +1,6 @@
-"""The newest entries in memory, for followers that keep up and replicas at the end of the log."""
+"""Caches the newest Raft log entries in memory, so that Raft followers and MySQL replicas that are
+caught up can be served without disk reads.
+"""
 
 from collections.abc import Sequence
 
@@ -7,8 +9,8 @@ from kingbus.raft.types import Entry, entry_size
 __all__ = ["EntryCache"]
 
 CACHED_ENTRY_OVERHEAD_BYTES = 300
-"""The memory that a cached entry takes besides its data: the object, its numbers and a dictionary
-slot.
+"""The estimated memory in bytes that a cached Raft log entry takes besides its data: the Python
+object, its integer fields and a dictionary slot.
 """
 CACHED_ENTRIES_MAX = 8192
 """The maximum number of Raft log entries in the memory cache. Python's garbage collector visits
@@ -34,8 +36,9 @@ class EntryCache:
         self.bytes = 0
 
     def add(self, entries: Sequence[Entry]) -> None:
-        """Add entries to the cache. An entry with a cached index replaces that entry and all later
-        entries.
+        """Add newly written Raft log entries to the cache, evicting the oldest entries if the cache
+        is full. An entry whose index is already cached replaces that entry and all later ones, as
+        in the log itself.
         """
         held = self._entries
         for entry in entries:
@@ -54,8 +57,8 @@ class EntryCache:
             self._first += 1
 
     def add_next_entry(self, entry: Entry) -> None:
-        """Add the entry that directly follows the log's last entry. This is the fast path of
-        `add`.
+        """Add one Raft log entry that directly follows the newest cached entry. This is a faster
+        version of `add` for the common case.
         """
         held, index = self._entries, entry.index
         if not held:
@@ -88,9 +91,10 @@ class EntryCache:
             self._first += 1
 
     def get(self, lo: int, hi: int, max_size: int) -> list[Entry] | None:
-        """Return entries `lo` to `hi` - 1, or None unless all of them are cached.
+        """Return the Raft log entries with the indexes `lo` to `hi` - 1, or None unless all of them
+        are cached.
 
-        `max_size` limits the result as in `raft.storage.Storage.entries`.
+        The list is cut off at a total of `max_size` bytes, but always has at least one entry.
         """
         held = self._entries
         if not held or not self._first <= lo < hi <= self._last + 1:

@@ -1,8 +1,8 @@
-"""Tracks the entries whose checksums need no verification, because this process wrote or verified
-them.
+"""Tracks which Raft log entries can be sent without verifying their checksums, because this process
+has written or already verified them.
 
-The entries are kept as a bounded number of merged index ranges. This module must not depend on
-files: callers report which entries they wrote, verified or dropped. It is not thread-safe.
+The entries are kept as a limited number of index ranges. This module must not depend on files:
+callers report which entries they wrote, verified or dropped. It is not thread-safe.
 """
 
 from bisect import bisect_left, bisect_right
@@ -32,7 +32,9 @@ class VerifiedEntryRanges:
         return at >= 0 and index < self._stops[at]
 
     def __len__(self) -> int:
-        """Return the number of index ranges."""
+        """Return the number of separate ranges of verified Raft log entries, not the number of
+        entries.
+        """
         return len(self._firsts)
 
     def add(self, first: int, stop: int) -> None:
@@ -40,7 +42,8 @@ class VerifiedEntryRanges:
         verification.
         """
         assert first < stop, (first, stop)
-        # Extend the last range in the usual case, in which the entries were appended to the log.
+        # Fast path for newly appended Raft log entries: the new range directly follows the last
+        # stored range, so just extend that range.
         if self._stops and self._stops[-1] == first:
             self._stops[-1] = stop
             return

@@ -1,9 +1,9 @@
-"""Finds the segments of the log in a directory, at every start and for offline tools.
+"""Finds the segment files that form the Raft log in a directory, at node startup and for offline
+tools, and checks for writes that a crash interrupted.
 
-Each segment names its predecessor, and the chain that starts at the newest segment is the log. A
-segment outside the chain was made obsolete by a truncation, a purge or a snapshot, and only waits
-to be removed. All records of the newest segment are read, but only the headers of the other
-segments.
+Each segment's header names the previous segment, and the log is the chain that leads back from the
+newest file. Other segment files are left over from a truncation, purge or snapshot, and only wait
+to be deleted. All records of the newest segment are read, but only the headers of the others.
 """
 
 from collections.abc import Collection
@@ -38,8 +38,8 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TornTail:
-    """Unsynced bytes that a crash left after the last valid record, with the reason why they are
-    invalid.
+    """Describes the remains of a write that a crash interrupted: `cut_bytes` invalid bytes at
+    `offset`, after the last valid record of the Raft log. `reason` says why the bytes are invalid.
     """
 
     path: Path
@@ -60,9 +60,8 @@ class ScannedLogDirectory:
 
 
 def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, SegmentScanner] | None:
-    """Return the newest segment and the scan of its records, or None if there is no segment.
-
-    No file is changed.
+    """Find the newest Raft log segment file in `directory`, scan its records, and return the
+    segment and the scan result. Returns None if there is no segment file. No file is changed.
     """
     names = {parse_segment_sequence(name) or 0: name for name in files.names(directory)}
     newest = max(names, default=0)
@@ -76,8 +75,9 @@ def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, Segm
             "this file is a packed segment, which cannot be the newest of the Raft log, so the "
             "segment after it is missing",
         )
-    # Refuse a last segment that was copied from another node, because the Raft votes in that file
-    # are not this node's.
+    # `chain_start` is set only in segment files copied from another node. Such a file must not be
+    # the newest, because Raft's vote is read from the newest file and would be the other node's
+    # vote.
     if segment.header.chain_start is not None:
         raise CorruptRecordError(
             segment.path,
@@ -198,11 +198,10 @@ def check_for_torn_write(
 
 
 def get_synced_offset_from_idle_mark(segment: Segment, idle: SyncedMark | None) -> int:
-    """Return the offset up to which `segment` was known to be durable when the Raft log was last
-    idle.
+    """Return the offset up to which the Raft log segment file `segment` is known to have been
+    synced, according to `idle`, the marker that is written whenever the log is idle.
 
-    `idle` is the record that was written at that time. Returns 0 if there is no such record, or if
-    the record is about another segment.
+    Returns 0 if there is no marker, or if the marker refers to another segment file.
     """
     if idle is None or idle.segment_id != segment.header.segment_id:
         return 0
@@ -212,13 +211,13 @@ def get_synced_offset_from_idle_mark(segment: Segment, idle: SyncedMark | None) 
 def rewrite_unsynced_tail(
     files: FileSystem, fd: int, segment: Segment, replay: SegmentScanner
 ) -> None:
-    """Rewrite the part of the last segment that may exist only in the page cache.
+    """After a restart, write the possibly unsynced end of the Raft log's newest segment file again,
+    so that the caller's next fsync really stores it. This call blocks.
 
-    This call blocks, and the caller must sync afterwards. Linux reports a failed sync once and then
-    treats the pages as written: they can be read until they are evicted, but no later sync writes
-    them. So only data that the previous process saw become durable can be trusted. The sync mark
-    before each write records that offset, and after a clean shutdown the separate mark file covers
-    everything. The bytes stay the same, so a crash during the rewrite does no harm.
+    After a failed fsync, Linux treats the pages as written: they stay readable in the page cache,
+    but no later fsync writes them. So everything after the last offset that the previous process
+    recorded as synced is rewritten. The bytes stay the same, so a crash during the rewrite does no
+    harm.
     """
     idle = read_idle_sync_mark(files, segment.path.parent / SYNC_MARK_FILE)
     synced = max(replay.synced, replay.head_end, get_synced_offset_from_idle_mark(segment, idle))
@@ -230,10 +229,11 @@ def rewrite_unsynced_tail(
 def check_segment_owner(
     segment: Segment, *, cluster_id: int, member_id: int, former_ids: Collection[int] = ()
 ) -> None:
-    """Raise WrongIdentityError if a segment belongs to another cluster or member.
+    """Raise WrongIdentityError if the header of a Raft log segment file names another cluster or
+    node than the given ids.
 
-    An id of 0 means unknown, and matches any id. `former_ids` are the clusters whose log this log
-    continues.
+    An id of 0 means unknown, and matches any id. `former_ids` are also accepted as the cluster id:
+    they are this cluster's ids from before `--force-new-cluster`.
     """
     for what, mine, found in (
         ("cluster", cluster_id, segment.header.cluster_id),

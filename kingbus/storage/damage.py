@@ -1,5 +1,5 @@
-"""Tracks the damaged segments that readers have found in an open log, until they are repaired or
-purged.
+"""Tracks the Raft log segment files in which a running node has found corruption, until the files
+are repaired or purged.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -12,7 +12,9 @@ from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.segment import Segment
 
 REPAIR_WAIT_SECONDS: Final = 60.0
-"""A reader that hits a damaged Raft log segment waits this long for the first repair attempt."""
+"""How many seconds a read that hits a corrupt Raft log segment file keeps retrying, while the node
+makes its first attempt to repair the file from another node.
+"""
 FAILED_REPAIR_WAIT_SECONDS: Final = 10.0
 """How long a reader of a damaged Raft log segment keeps waiting after an attempt to repair the
 segment has failed. This is enough time for replicas that can switch nodes to move to another node.
@@ -32,24 +34,25 @@ class SegmentDamage:
 
 
 class DamagedSegmentTracker:
-    """Keeps one `SegmentDamage` for each damaged segment among `segments`. This class is
-    thread-safe.
+    """Remembers which of the Raft log's segment files are corrupt, so that they can be repaired.
+    `segments` returns the log's current files. This class is thread-safe.
     """
 
     def __init__(self, segments: Callable[[], Sequence[Segment]]) -> None:
         self._segments = segments
         self._found: dict[Segment, SegmentDamage] = {}
         self.wake: Callable[[], None] | None = None
-        """The callback that wakes the repair task for each newly damaged segment, if there is such
-        a task.
+        """The callback that wakes the background repair task when a Raft log segment file is first
+        found to be corrupt; None if no repair task runs.
         """
         self._failed_reads: dict[int | Segment, tuple[Path, int, str]] = {}
 
     def record_damage(self, segment: Segment, error: CorruptRecordError | None = None) -> None:
-        """Record that a segment is damaged, or only suspected of damage if there is no `error`.
+        """Record that a Raft log segment file is corrupt or, without `error`, that the file should
+        be checked. The background repair task is woken for a newly recorded file.
 
-        If a repair task exists, `error.repair_wait_seconds` is set to tell the reader how long to
-        wait for the repair.
+        If that task runs, `error.repair_wait_seconds` is set to tell the reader how long to keep
+        retrying.
         """
         new, wake = SegmentDamage(segment=segment), self.wake
         damage = self._found.setdefault(segment, new)
@@ -65,7 +68,9 @@ class DamagedSegmentTracker:
             wake()
 
     def forget(self, segment: Segment) -> None:
-        """Forget the damage of a segment that was repaired or is no longer in the log."""
+        """Stop tracking a Raft log segment file as corrupt, because the file was repaired or
+        purged.
+        """
         self._found.pop(segment, None)
         self.clear_failed_reads()
 
@@ -94,8 +99,8 @@ class DamagedSegmentTracker:
             raise
 
     def all(self) -> list[SegmentDamage]:
-        """Return the damage of all segments that are still in the log, in the order of
-        discovery.
+        """List the known corruption of each segment file that is still part of the Raft log, in the
+        order of discovery.
         """
         for segment in list(self._found):
             if segment not in self._segments():

@@ -1,16 +1,17 @@
-"""Wraps the part of RocksDB that kingbus needs. No other module imports rocksdict.
+"""Wraps the RocksDB operations that kingbus needs. No other module imports the Python binding,
+rocksdict.
 
-The database is opened in raw mode: keys and values are bytes, and nothing is pickled. The constants
-below bound its memory. The binding holds the interpreter lock while it writes, even in a thread, so
-batches must be small. It releases the lock while it syncs the write-ahead log. A synced write is
-therefore a write followed by that sync, and must run in a thread.
+Keys and values are raw bytes. The binding holds Python's GIL while it writes, so write batches must
+be small. It releases the GIL while it syncs the write-ahead log, so a durable write is a plain
+write followed by that sync, and must run in a thread.
 
-After a write fails because the disk is full, RocksDB refuses every operation. If there is a ballast
-file, the database is closed, the ballast is released, the database is reopened and the write is
-repeated. Reads in other threads wait meanwhile. Later writes wait until the ballast is restored.
+After a write fails on a full disk, RocksDB refuses every operation. The database is then closed,
+the ballast file (a placeholder that holds emergency space) is deleted, and the database is reopened
+to repeat the write. Reads in other threads wait meanwhile, and later writes wait until the ballast
+file exists again.
 
-Unsynced writes survive a crash of the process, because each write reaches the operating system. A
-crash of the machine may lose the newest writes, but never leaves a gap.
+Unsynced writes survive a crash of the process. A crash of the machine may lose the newest writes,
+but never an earlier write without all later ones.
 """
 
 import time
@@ -59,19 +60,21 @@ WAL_BYTES_MAX = 32 << 20
 OPEN_FILES_MAX = 64
 INFO_LOG_BYTES = 1 << 20
 VERIFY_KEYS_PER_STEP = 4096
-"""The number of keys that `verify` reads without releasing the interpreter lock, which takes about
-a millisecond.
+"""While the RocksDB database is being verified, this many keys are read at a time. That takes about
+a millisecond, after which other threads can get Python's GIL.
 """
 REGAIN_SECONDS = 5.0
-"""A write to RocksDB waits this long for disk space if the disk is still full after the ballast
-file (the emergency space) was deleted. The database cannot be read meanwhile, so the node exits
-after this time.
+"""How many seconds a RocksDB write keeps retrying if the disk is still full after the emergency
+space (the ballast file) was freed. The database cannot be read meanwhile, so the node exits after
+this time.
 """
 REOPEN_PAUSE_SECONDS = 0.1
 FLUSH_WAIT_SECONDS_MAX = 2.0
 FLUSH_POLL_SECONDS = 0.005
 DAMAGE_MARKER_FILE = "DAMAGED"
-"""The name of the file in RocksDB's directory in which kingbus records the damage that it found."""
+"""The name of the marker file that kingbus writes into RocksDB's directory when it finds the
+database corrupt, so that the next start replaces the database.
+"""
 
 
 def _build_rocksdb_options(disk_bytes: int | None) -> Options:
@@ -89,14 +92,14 @@ def _build_rocksdb_options(disk_bytes: int | None) -> Options:
     options.set_compression_type(DBCompressionType.lz4())
     options.set_target_file_size_base(buffer)
     options.set_level_compaction_dynamic_level_bytes(True)
-    # The database's own text log is of no use to an operator, so only one small file is kept.
+    # Keep only one small file of RocksDB's diagnostic LOG, because operators have no use for it.
     options.set_keep_log_file_num(1)
     options.set_max_log_file_size(INFO_LOG_BYTES)
     options.set_stats_dump_period_sec(0)
     options.set_stats_persist_period_sec(0)
     options.set_max_manifest_file_size(min(4 << 20, buffer))
-    # Preallocate little for the MANIFEST file, because RocksDB's default would take 4 MiB of
-    # `reserve-data-size`.
+    # Preallocate only 64 KiB for RocksDB's MANIFEST file. The default of 4 MiB would count against
+    # the node's disk budget (`reserve-data-size`).
     options.set_manifest_preallocation_size(64 << 10)
     table = BlockBasedOptions()
     table.set_block_cache(Cache(BLOCK_CACHE_BYTES))
@@ -107,7 +110,9 @@ def _build_rocksdb_options(disk_bytes: int | None) -> Options:
 
 
 class DatabaseWriteBatch:
-    """Changes that are written in order and atomically. A batch can be written repeatedly."""
+    """A list of RocksDB puts and deletes that are written atomically and in order. Unlike RocksDB's
+    own WriteBatch, this object can be written again after a failure.
+    """
 
     __slots__ = ("_steps",)
 
@@ -141,8 +146,8 @@ class DatabaseWriteBatch:
 class Database:
     """An open RocksDB database. Any thread may read, but only one thread at a time may write.
 
-    RocksDB's handle is used only inside `_borrow_rocksdb_handle`, and an iterator never outlives
-    the call that created it.
+    Methods use the RocksDB handle only inside `_borrow_rocksdb_handle` and keep no iterator, so
+    that the database can be closed and reopened safely.
     """
 
     def __init__(
@@ -153,11 +158,12 @@ class Database:
         ballast: DiskBallastFile | None = None,
         read_only: bool = False,
     ) -> None:
-        """Open or create a database.
+        """Open or create the RocksDB database at `path`.
 
-        `disk_bytes` determines the size of the write buffers, but is not a limit. `ballast` is
-        released if the disk is full. Raises DirectoryInUseError, NotEnoughSpaceError,
-        DamagedDatabaseError, CorruptRecordError, or StorageError with RocksDB's message.
+        `disk_bytes` is the disk space set aside for the database; it scales the write buffers, but
+        is not enforced. `ballast` is a placeholder file that is deleted if the disk is full. Raises
+        DirectoryInUseError, NotEnoughSpaceError, DamagedDatabaseError, CorruptRecordError, or
+        StorageError with RocksDB's message.
         """
         self.path = path
         self._disk_bytes = disk_bytes
@@ -167,8 +173,8 @@ class Database:
         self._gate = Condition()
         self._users = 0
         self._closed = False
-        # This text says why the database could not be reopened after the disk was full, and is
-        # otherwise empty.
+        # The error message if RocksDB could not be reopened after the disk filled up, and otherwise
+        # "". Once this is set, every operation fails.
         self._lost = ""
         try:
             if not read_only:
@@ -218,9 +224,8 @@ class Database:
                 self._gate.notify_all()
 
     def _retry_if_disk_full(self, operation: str, change: Callable[[], None]) -> None:
-        """Run a write operation; if the disk is full, release the ballast, reopen the database and
-        retry.
-
+        """Run the RocksDB write `change`. If the disk is full, free the emergency space (the
+        ballast file), reopen the database and retry. `operation` names the write in error messages.
         This call blocks.
         """
         try:
@@ -234,7 +239,9 @@ class Database:
             )
             with self._gate:
                 self._gate.wait_for(lambda: not self._users)
-                if self._closed:  # Another thread closed the database, so do not reopen it.
+                # Another thread closed the database for good while this thread waited, so fail
+                # instead of reopening it.
+                if self._closed:
                     raise self._translate_error(operation, error) from error
                 self._reopen_and_retry(self._ballast, operation, change)
 
@@ -249,8 +256,8 @@ class Database:
             with suppress(Exception):
                 self._db.close()
             try:
-                # Delete the ballast file (the emergency disk space) on each attempt, because the
-                # node may have created the file again.
+                # Delete the ballast file (emergency disk space) before every retry, not just the
+                # first, because another part of the node may have recreated the file meanwhile.
                 ballast.release()
                 self._db = self._open_at_all()
                 return change()
@@ -288,7 +295,8 @@ class Database:
         return None
 
     def _iterate_items(self, key: bytes, *, backwards: bool) -> Iterator[tuple[bytes, bytes]]:
-        # The iterator must not outlive this call, because it would keep the database's lock.
+        # Do not let the RocksDB iterator escape from this function, because a live iterator keeps
+        # the database's directory locked even after `close`.
         try:
             with self._borrow_rocksdb_handle() as db:
                 last = key
@@ -303,14 +311,14 @@ class Database:
             raise self._translate_error("reading", error) from error
 
     def new_batch(self) -> DatabaseWriteBatch:
-        """Return an empty batch to fill and pass to `write`."""
+        """Return an empty batch of RocksDB changes, to be filled and then passed to `write`."""
         return DatabaseWriteBatch()
 
     def write(self, batch: DatabaseWriteBatch, *, sync: bool = False) -> None:
-        """Write a batch atomically. Raises FatalStorageError if that fails.
+        """Write a batch of changes to RocksDB atomically. Raises FatalStorageError if that fails.
 
-        With `sync` it blocks until this batch and all before it are durable. Other threads can read
-        the batch before that.
+        With `sync`, the call blocks until this batch and all earlier ones are on disk. Other
+        threads may see the changes before that.
         """
         self._retry_if_disk_full("writing", partial(self._write, batch, sync=sync))
 
@@ -319,8 +327,8 @@ class Database:
         with self._borrow_rocksdb_handle() as db:
             db.write(made)
             if sync:
-                # RocksDB's write option `sync` is avoided, because the binding would hold the
-                # interpreter lock until the disk answers.
+                # Sync the write-ahead log separately instead of using RocksDB's write option
+                # `sync`, with which the Python binding would hold the GIL until the disk answers.
                 db.flush_wal(sync=True)
 
     def sync(self) -> None:
@@ -334,7 +342,7 @@ class Database:
             db.flush_wal(sync=True)
 
     def flush(self) -> None:
-        """Write buffered data to a table file. Blocks."""
+        """Flush RocksDB's in-memory write buffers to a table (.sst) file. This call blocks."""
         self._retry_if_disk_full("flushing", self._flush)
 
     def _flush(self) -> None:
@@ -382,7 +390,9 @@ class Database:
             time.sleep(FLUSH_POLL_SECONDS)
 
     def verify(self) -> None:
-        """Read all keys, so that RocksDB checks every block. Blocks."""
+        """Check the RocksDB database for corruption by reading all keys, which makes RocksDB verify
+        every block's checksum. Raises DamagedDatabaseError if a block is damaged. This call blocks.
+        """
         try:
             with self._borrow_rocksdb_handle() as db:
                 _raise_iterator_error(db, _find_last_readable_key(db), backwards=False)
@@ -390,16 +400,18 @@ class Database:
             raise self._translate_error("reading", error) from error
 
     def disk_bytes(self) -> int:
-        """Return the database's disk space, including its write-ahead log and preallocation.
-        Blocks.
+        """Return the disk space in bytes that the RocksDB database uses, including its write-ahead
+        log and preallocated space. This call blocks.
         """
         return directory_bytes(self.path)
 
     def close(self) -> None:
-        """Close the database and release its lock. This call blocks; calling it again is harmless.
+        """Close the RocksDB database and release its directory lock. This call blocks; calling it
+        again is harmless.
 
-        Running calls of other threads finish first, and later calls fail. Otherwise another
-        thread's iterator would keep the lock, or its sync would make the binding refuse to close.
+        Operations that other threads are running finish first, and later operations fail. Without
+        that wait, an open iterator would keep the lock, and a running sync would make the close
+        fail.
         """
         with self._gate:
             if self._closed:
@@ -409,12 +421,12 @@ class Database:
             try:
                 self._db.close()
             except Exception as error:
-                # Ignore the failure to close, because data that RocksDB could not flush is still in
-                # its write-ahead log.
+                # Ignore a failure to close RocksDB on a full disk. No data is lost, because
+                # anything that could not be flushed is still in the write-ahead log.
                 if self._lost or is_disk_full_error(error):
                     return
-                # Do not raise an error for corruption. The damage is recorded in a file, and the
-                # next start replaces the database.
+                # Do not raise if closing RocksDB reveals corruption. `_translate_error` has written
+                # a marker file, which makes the next start replace the database.
                 if not isinstance(self._translate_error("closing", error), DamagedDatabaseError):
                     raise
 
@@ -422,7 +434,9 @@ class Database:
         return self._record_if_corruption(translate_operation_error(self.path, operation, error))
 
     def _record_if_corruption(self, error: StorageError) -> StorageError:
-        """Return `error`, after recording any damage in the DAMAGED file for the next start."""
+        """Return `error` unchanged. If the error reports RocksDB corruption, first write the marker
+        file DAMAGED, which makes the node's next start replace the database.
+        """
         if isinstance(error, DamagedDatabaseError) and not self.is_read_only:
             self.damage = str(error)
             with suppress(OSError):
@@ -431,8 +445,8 @@ class Database:
 
 
 def directory_bytes(path: Path) -> int:
-    """Return the disk space of the files in a directory, or 0 if the directory is missing.
-    Blocks.
+    """Return the disk space in bytes used by the files directly in a directory, or 0 if the
+    directory is missing. This call blocks.
     """
     total = 0
     for each in path.glob("*"):
@@ -452,10 +466,11 @@ def _find_last_readable_key(db: Rdict) -> bytes:
 
 
 def _raise_iterator_error(db: Rdict, last: bytes, *, backwards: bool) -> None:
-    """Raise the error that ended an iteration at the key `last`, if there was an error.
+    """After a RocksDB iteration has ended at the key `last`, raise RocksDB's error if the cause was
+    corruption and not the end of the data.
 
-    RocksDB's iterator stops at damage just as it does at the end of the data, and the binding does
-    not distinguish the two.
+    The Python binding's iterators stop silently in both cases, so the last step is repeated with a
+    raw iterator whose status can be checked.
     """
     iterator = db.iter()
     if backwards:
@@ -469,4 +484,6 @@ def _raise_iterator_error(db: Rdict, last: bytes, *, backwards: bool) -> None:
     try:
         iterator.status()
     finally:
-        del iterator  # A traceback would keep the iterator, and so the database's lock.
+        # Drop the iterator explicitly, because an exception's traceback would keep it alive, and a
+        # live iterator keeps RocksDB's directory locked.
+        del iterator

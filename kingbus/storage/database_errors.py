@@ -1,8 +1,8 @@
-"""Turns RocksDB's errors into ones that tell an operator what to do.
+"""Translates RocksDB's errors into kingbus errors that tell an operator what to do.
 
-The binding raises plain exceptions with the text of RocksDB's status: its code ("Corruption", "IO
-error", "Invalid argument"), then the place, and for an IO error the operating system's message. The
-text also names a damaged file.
+The Python binding raises plain exceptions, so errors are recognized by their text. That text has
+RocksDB's status code ("Corruption", "IO error", "Invalid argument"), the affected file or
+operation, and for an IO error the operating system's message.
 """
 
 from pathlib import Path
@@ -57,8 +57,9 @@ def translate_open_error(path: Path, error: Exception) -> StorageError:
 
 
 def translate_operation_error(path: Path, operation: str, error: Exception) -> StorageError:
-    """Translate RocksDB's error from an open database into the StorageError that ends the
-    process.
+    """Translate an exception from an `operation` (such as "writing") on the open RocksDB database
+    into a StorageError with advice for the operator. An unrecognized error becomes
+    FatalStorageError, which ends the process.
     """
     return _translate_known_error(path, error) or FatalStorageError(
         f"{operation} the database {path}: {error}"

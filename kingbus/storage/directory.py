@@ -1,7 +1,9 @@
-"""Manages the data directory: its lock, its format version, and the member that it belongs to.
+"""Manages a node's data directory: its lock, its format version, and the file that says which node
+and cluster own the directory.
 
-`layout` defines the names of the files. The member's identity is in a small separate file, so that
-a restart, or a start in the wrong directory, is recognized before anything else is opened.
+That identity file is small and separate, so that a restart, or a start in the wrong directory, is
+recognized before the Raft log or the database is opened. The module `layout` defines the file
+names.
 """
 
 import json
@@ -61,14 +63,15 @@ class NodeIdentity:
 
     @property
     def original_cluster_id(self) -> int:
-        """The cluster id from which the server id and server UUID that replicas see are derived. It
-        stays the same after `--force-new-cluster`.
+        """The cluster id from which kingbus derives the MySQL server_id and server_uuid that
+        replicas see. Unlike `cluster_id`, it does not change when an operator restarts the cluster
+        with `--force-new-cluster`.
         """
         return self.origin_id or self.cluster_id
 
     def encode(self) -> bytes:
-        """Encode the identity as JSON with a checksum. Ids are hexadecimal, as in all other
-        output.
+        """Encode the node's name, member id and cluster id as the JSON content of `identity.json`,
+        with a checksum. Ids are written in hexadecimal, as kingbus prints them everywhere.
         """
         fields: dict[str, object] = {
             "name": self.name,
@@ -85,7 +88,9 @@ class NodeIdentity:
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Decode the JSON. Raises ValueError if it is not valid."""
+        """Parse the content of a data directory's `identity.json`. Raises ValueError if the JSON is
+        malformed or its checksum is wrong.
+        """
         try:
             fields = json.loads(data)
             # Verify the checksum only if there is one, because earlier versions wrote the file
@@ -109,8 +114,8 @@ def _identity_checksum(fields: dict[str, object]) -> str:
 
 
 class DataDirectory:
-    """A locked data directory. Get it from `open_or_create` or `open_existing`, and `close` it
-    after use.
+    """A node's data directory, locked against use by other processes. Get an instance from
+    `open_or_create` or `open_existing`, and `close` it after use.
     """
 
     def __init__(self, path: Path, lock: int) -> None:
@@ -121,27 +126,28 @@ class DataDirectory:
 
     @classmethod
     def open_or_create(cls, path: Path) -> Self:
-        """Lock the directory, and create it if it is missing. Blocks.
+        """Lock a node's data directory, creating it if it is missing. This call blocks.
 
-        Raises DirectoryInUseError if another process uses it, NewerFormatError, CorruptRecordError,
-        and StorageError if it cannot be used at all, or if a restore to it was not finished.
+        Raises DirectoryInUseError if another process uses the directory, NewerFormatError if a
+        newer kingbus version wrote it, CorruptRecordError, and StorageError if it is unusable or
+        holds an unfinished `kingbus storage restore`.
         """
         return cls._open(path, create=True)
 
     @classmethod
     def open_existing(cls, path: Path) -> Self:
-        """Lock an existing data directory for an offline tool. Raises StorageError if there is
-        none.
+        """Lock a stopped node's data directory, for commands such as `kingbus storage verify`.
+        Raises StorageError if `path` is not a kingbus data directory.
         """
         return cls._open(path, create=False)
 
     @classmethod
     def open_for_restore(cls, path: Path) -> Self:
-        """Lock a directory for a restore, deleting the files of an interrupted restore if there are
-        any.
+        """Lock and prepare a data directory for `kingbus storage restore`, deleting any files left
+        by an interrupted restore. This call blocks.
 
-        This call blocks. Other commands refuse the directory until `finish_restore`. Raises
-        StorageError if the directory contains anything else, and the errors of `open_or_create`.
+        Other commands refuse the directory until `finish_restore` is called. Raises StorageError if
+        the directory contains other files, and the errors of `open_or_create`.
         """
         check_empty_for_restore(path)
         return cls._open(path, create=True, restores=True)
@@ -187,12 +193,12 @@ class DataDirectory:
 
     @property
     def log_path(self) -> Path:
-        """The directory of the log's segments, for `LogStore`."""
+        """The subdirectory that holds the Raft log's segment files."""
         return self.path / LOG_DIRECTORY
 
     @property
     def state_path(self) -> Path:
-        """The directory of the state database, for `StateStore`."""
+        """The subdirectory that holds the node's RocksDB database."""
         return self.path / STATE_DIRECTORY
 
     @property
@@ -210,10 +216,11 @@ class DataDirectory:
         return has_incomplete_first_write(self.log_path)
 
     def _finish_copy(self) -> None:
-        """Clean up after a crash that interrupted the copying of files between nodes.
+        """Clean up after a crash that happened while one node was copying another node's Raft log
+        and database.
 
-        On the sending node, this removes the temporary database checkpoint. On the receiving node,
-        it finishes installing the copied files.
+        If this node was sending, its temporary RocksDB checkpoint is removed. If this node was
+        installing the received files, the installation is completed.
         """
         shutil.rmtree(self.path / CHECKPOINT_DIRECTORY, ignore_errors=True)
         try:
@@ -226,7 +233,8 @@ class DataDirectory:
             ) from error
 
     def _begin_restore(self) -> None:
-        # Check again that the directory is empty, now that this process holds its lock.
+        # Check again that the directory to restore into is empty, because another process could
+        # have written to it before this process took the lock.
         check_empty_for_restore(self.path)
         self.write_file(RESTORING_FILE, b"")
         try:
@@ -241,16 +249,19 @@ class DataDirectory:
             raise StorageError(f"cannot empty {self.path}: {error}") from error
 
     def finish_restore(self, identity: NodeIdentity) -> None:
-        """Complete a restore by writing the member's identity and removing the `restoring` marker.
+        """Complete `kingbus storage restore` by writing the node's name and ids, and removing the
+        marker file that keeps nodes from starting in this directory.
 
-        Everything else in the directory must already be durable. This call blocks.
+        All restored files must already be synced. This call blocks.
         """
         self.set_identity(identity)
         (self.path / RESTORING_FILE).unlink()
         self._files.sync_directory(self.path)
 
     def move_database_aside(self) -> Path:
-        """Rename the database, so that the next start rebuilds it from the log. Blocks."""
+        """Rename the damaged RocksDB directory to `state.damaged-N` and return the new path, so
+        that the next start rebuilds the database from the Raft log. This call blocks.
+        """
         number = 1
         while (aside := self.path / f"{DAMAGED_STATE_PREFIX}{number}").exists():
             number += 1
@@ -266,10 +277,10 @@ class DataDirectory:
         return self._identity
 
     def set_identity(self, identity: NodeIdentity) -> None:
-        """Write the member's identity durably. This call blocks.
+        """Write the node's name, member id and cluster id to the data directory's identity file,
+        and sync the file. This call blocks.
 
-        Raises WrongIdentityError if the directory already has a different identity, because ids
-        never change.
+        Raises WrongIdentityError if the directory already belongs to a different node or cluster.
         """
         known = self._identity
         if known is not None:
@@ -281,8 +292,9 @@ class DataDirectory:
         self._identity = identity
 
     def replace_identity(self, identity: NodeIdentity) -> None:
-        """Durably overwrite the node's name and ids in the data directory, when a new cluster is
-        forced. This call blocks.
+        """Overwrite the node's name and ids in the data directory's identity file, for
+        `--force-new-cluster`, which changes the cluster id. This call blocks until the file is
+        synced.
         """
         self.write_file(IDENTITY_FILE, identity.encode())
         self._identity = identity
@@ -294,10 +306,8 @@ class DataDirectory:
         member_id: int | None = None,
         cluster_id: int | None = None,
     ) -> None:
-        """Raise WrongIdentityError if the directory belongs to a member with another name or other
-        ids.
-
-        Arguments that are None are not compared.
+        """Raise WrongIdentityError if this data directory belongs to a node with a different name,
+        member id or cluster id than the given ones. Arguments that are None are not compared.
         """
         known = self._identity
         if known is None:
@@ -314,10 +324,11 @@ class DataDirectory:
                 )
 
     def write_file(self, name: str, data: bytes, *, mode: int = 0o640) -> None:
-        """Replace a small file of the directory as a whole, durably. Blocks.
+        """Atomically replace the small file `name` in the data directory with `data`, and sync it.
+        This call blocks.
 
-        Raises StorageError, and DiskFullError on a full disk; the previous file is still there
-        then.
+        Raises DiskFullError if the disk is full, and StorageError for other failures; the previous
+        file then remains.
         """
         target = self.path / name
         try:
@@ -347,7 +358,9 @@ class DataDirectory:
 
 
 def check_empty_for_restore(path: Path) -> None:
-    """Raise StorageError unless a log can be restored to this directory. Creates nothing."""
+    """Raise StorageError unless `kingbus storage restore` may write to this directory: it must be
+    missing, unused, or left from an interrupted restore. Nothing is created.
+    """
     try:
         found = {each.name for each in path.iterdir()} if path.exists() else set()
     except OSError as error:
@@ -362,19 +375,17 @@ def check_empty_for_restore(path: Path) -> None:
 
 
 def remove_damaged_databases(path: Path) -> None:
-    """Delete the damaged RocksDB directories that were moved aside. This call blocks.
-
-    The configured disk space (`reserve-data-size`) has room for only one database.
+    """Delete the corrupt RocksDB directories that were renamed to `state.damaged-N` in the data
+    directory `path`, because the node's disk budget allows for only one database. This call blocks.
     """
     for aside in path.glob(f"{DAMAGED_STATE_PREFIX}*"):
         shutil.rmtree(aside, ignore_errors=True)
 
 
 def read_identity_file(directory: Path) -> NodeIdentity | None:
-    """Read a data directory's identity without locking the directory, or return None if it has
-    none.
-
-    Raises CorruptRecordError if the identity file cannot be read.
+    """Read the name, member id and cluster id of the node that owns a data directory, without
+    locking the directory. Returns None if there is no identity file, and raises CorruptRecordError
+    if the file is unreadable.
     """
     path = directory / IDENTITY_FILE
     try:

@@ -1,4 +1,6 @@
-"""The errors of a data directory, with one class for each remedy that an operator has."""
+"""Defines the errors that concern a node's data directory. Each class has its own hint that tells
+the operator what to do.
+"""
 
 from pathlib import Path
 
@@ -19,13 +21,16 @@ __all__ = [
 
 
 class StorageError(KingbusError):
-    """The base class of the errors of the data directory."""
+    """The base class of all errors in reading or writing a node's data directory, including the
+    Raft log and the RocksDB database.
+    """
 
 
 class CorruptRecordError(StorageError):
-    """Data on disk is damaged: it no longer matches what was durably written.
+    """Raised if a file in the data directory is corrupt: its content no longer matches what was
+    written and synced.
 
-    `path` and `offset` locate the damage. Nothing after that offset is served.
+    `path` and `offset` locate the damage. No data after that offset is served.
     """
 
     hint = (
@@ -34,7 +39,9 @@ class CorruptRecordError(StorageError):
         f"{REPLACE_MEMBER_ADVICE}"
     )
     repair_wait_seconds = 0.0
-    """How long a reader should keep retrying the read, because the node is repairing its log."""
+    """How many seconds the caller should keep retrying the failed read, because the node is
+    repairing the corrupt Raft log file from another node; 0 if no repair is under way.
+    """
 
     def __init__(self, path: Path, offset: int, what: str) -> None:
         super().__init__(f"{path}: corrupt at byte {offset}: {what}")
@@ -44,7 +51,9 @@ class CorruptRecordError(StorageError):
 
 
 class DamagedDatabaseError(StorageError):
-    """The database is damaged. The log, from which it can be rebuilt, may be intact."""
+    """Raised if the node's RocksDB database is corrupt. The Raft log, from which the database can
+    be rebuilt, may still be intact.
+    """
 
     hint = f"check the disk; then {REPLACE_MEMBER_ADVICE}"
 
@@ -78,13 +87,15 @@ class DiskFullError(StorageError):
 
 
 class DirectoryInUseError(StorageError):
-    """Another process has the directory open."""
+    """Raised if another process has locked the node's data directory, Raft log or database."""
 
     hint = "stop that process first, or use another data-dir"
 
 
 class MissingEncryptionKeyError(StorageError):
-    """A part of the log cannot be read, because it is encrypted with a key that this node lacks."""
+    """Raised if part of the Raft log on disk is encrypted with a cluster key that this node does
+    not have.
+    """
 
     hint = (
         "name the file with that key in cluster-key-file; if "
@@ -93,12 +104,16 @@ class MissingEncryptionKeyError(StorageError):
 
 
 class NewerFormatError(StorageError):
-    """The directory was written by a newer version of the program."""
+    """Raised if the data directory was written by a newer kingbus version, in a format that this
+    program cannot read.
+    """
 
     hint = "run the version that wrote it, or a later one"
 
 
 class WrongIdentityError(StorageError):
-    """The directory belongs to another member or another cluster."""
+    """Raised if the data directory belongs to a different node or cluster than the one being
+    started.
+    """
 
     hint = "give the data-dir of this member, or the name that the directory has"

@@ -1,8 +1,8 @@
-"""The file operations that storage needs, as one small interface.
+"""Defines the small file system interface through which the Raft log does all its I/O, and helper
+functions for it.
 
-The log does all its I/O through this interface, so a test can count reads, make a write or a sync
-fail, or simulate a power cut between any two operations. `LocalFileSystem` is the real
-implementation.
+Tests replace the interface to count reads, make a write or sync fail, or simulate a power cut
+between any two operations. `LocalFileSystem` is the real implementation.
 """
 
 import errno
@@ -44,16 +44,16 @@ BACKGROUND_CLOSE_BYTES_MIN = 4 << 20
 Freeing the pages and blocks of a removed file takes about 0.5 ms for each MiB.
 """
 BACKGROUND_CLOSE_FREE_SPACE_FACTOR = 4
-"""A removed file is closed at once, not in the background, if the free disk space is less than this
-many times the file's size.
+"""A deleted file is normally closed in the background. It is closed at once, to free its space
+sooner, if the free disk space is less than this many times the file's size.
 """
 BACKGROUND_CLOSE_FILES_MAX = 128
 
 _closer = ThreadPoolExecutor(max_workers=1, thread_name_prefix="closer")
 _background_close_slots = BoundedSemaphore(BACKGROUND_CLOSE_FILES_MAX)
 _READ_AHEAD_BYTES = 128 << 10
-"""The kernel's default limit for one read-ahead request. The rest of a larger request is
-ignored.
+"""Linux's default limit in bytes for one read-ahead request (posix_fadvise with WILLNEED). The
+kernel ignores the rest of a larger request, so larger ranges are requested in pieces.
 """
 
 
@@ -63,7 +63,9 @@ def is_out_of_disk_space(error: OSError) -> bool:
 
 
 class FileSystem(Protocol):
-    """File operations. All raise OSError as the operating system does."""
+    """The file operations that the Raft log uses, as an interface that tests can replace to inject
+    faults. All methods raise OSError as the operating system does.
+    """
 
     @property
     def buffers_max(self) -> int:
@@ -71,7 +73,9 @@ class FileSystem(Protocol):
         ...
 
     def open(self, path: Path, *, create: bool = False, write: bool = False) -> int:
-        """Open a file. With `create` it must not exist yet, and is opened for writing."""
+        """Open a file and return its descriptor, read-only unless `write` or `create` is set. With
+        `create`, the file must not exist yet.
+        """
         ...
 
     def close(self, fd: int) -> None: ...
@@ -85,7 +89,9 @@ class FileSystem(Protocol):
         ...
 
     def pread_if_cached(self, fd: int, length: int, offset: int) -> bytes | None:
-        """Read like `pread`, or return None if that would or might wait for a disk."""
+        """Read `length` bytes at `offset` if they are all in the page cache. Returns None if the
+        read might have to wait for the disk.
+        """
         ...
 
     def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
@@ -101,7 +107,9 @@ class FileSystem(Protocol):
     def truncate(self, fd: int, size: int) -> None: ...
 
     def allocate(self, fd: int, size: int) -> None:
-        """Reserve space up to `size`. New space reads as zeros."""
+        """Allocate disk space for the file's first `size` bytes, like posix_fallocate. Newly
+        allocated space reads as zeros.
+        """
         ...
 
     def size(self, fd: int) -> int: ...
@@ -117,7 +125,9 @@ class FileSystem(Protocol):
     def file_bytes(self, path: Path) -> int: ...
 
     def make_directory(self, path: Path) -> None:
-        """Create the directory durably if it is missing."""
+        """Create the directory if it is missing, and sync its parent so that it survives a
+        crash.
+        """
         ...
 
     def rename(self, old: Path, new: Path) -> None: ...
@@ -140,10 +150,11 @@ class FileSystem(Protocol):
         ...
 
     def cache_in_small_pages(self, fd: int, offset: int, length: int) -> None:
-        """Bring a range into the page cache as single pages, if the kernel agrees. Never fails.
+        """Ask the kernel to load a range of the file into the page cache as small pages, before
+        that range is written. Errors are ignored.
 
         A large write would otherwise create large pages. Linux counts such a page as dirty as a
-        whole, so each later small write would seem to write hundreds of kilobytes.
+        whole, so each later small write would be accounted as hundreds of kilobytes.
         """
         ...
 
@@ -291,8 +302,8 @@ class LocalFileSystem:
         return fd
 
     def unlock(self, lock: int) -> None:
-        """Release the lock but keep the file, because after an unlink two processes could both lock
-        it.
+        """Release a file lock by closing its descriptor. The lock file is not deleted, because two
+        processes could then each lock a different file with the same name.
         """
         os.close(lock)
 
@@ -301,7 +312,9 @@ class LocalFileSystem:
 
 
 def write_all(files: FileSystem, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
-    """Write the buffers one after the other from `offset` on; returns the offset after them."""
+    """Write all `buffers` consecutively to the file at `offset`, retrying after short writes, and
+    return the offset after the last byte.
+    """
     waiting = [memoryview(buffer).cast("B") for buffer in buffers if len(buffer)]
     at = 0
     while at < len(waiting):
@@ -338,7 +351,9 @@ def open_descriptor(
 
 
 def write_and_sync_new_file(files: FileSystem, path: Path, data: bytes) -> None:
-    """Write and sync a new file, replacing anything at `path`. The caller syncs the directory."""
+    """Create a file with the content `data` and fsync it, after removing anything at `path`. The
+    caller must sync the parent directory.
+    """
     remove_tree(files, path)
     with open_descriptor(files, path, create=True) as fd:
         write_all(files, fd, [data], 0)
@@ -356,18 +371,19 @@ def remove_tree(files: FileSystem, path: Path) -> None:
 
 
 class ReplacedSegmentHandle:
-    """Keeps a replaced segment file readable for readers that still hold offsets into the old file.
+    """Keeps the old version of a Raft log segment file readable after compaction or repair has
+    replaced the file, for readers that still use offsets into the old version.
 
-    Those readers keep a reference to this object, and the file is closed when the last reference is
-    dropped.
+    Those readers hold a reference to this object, and the old file is closed when the last
+    reference is dropped.
     """
 
     def __init__(self) -> None:
         self.fd: int | None = None
 
     def keep_file_open(self, files: FileSystem, path: Path) -> None:
-        """Open the file at `path` and keep it open. Call this before another file is renamed over
-        it.
+        """Open the file at `path` and hold the descriptor until this object is garbage collected.
+        Call this before a new file is renamed to `path`, so that the old content stays readable.
         """
         fd = files.open(path)
         weakref.finalize(self, files.close_deleted_file, fd).atexit = False
@@ -393,15 +409,16 @@ class DescriptorPool:
         self._lock = Lock()
         self._idle: OrderedDict[Path, list[int]] = OrderedDict()
         self._used: Counter[Path] = Counter()
-        # These files were deleted but are still being read, so their descriptors are closed on
-        # return.
+        # The paths of deleted files that still have borrowed descriptors. Those descriptors are
+        # closed, not pooled, when the borrowers give them back.
         self._gone: set[Path] = set()
 
     @contextmanager
     def borrow_descriptor(self, path: Path, *, may_open: bool = True) -> Iterator[int]:
-        """Lend a descriptor of the file for the duration of the `with` block.
+        """Provide a read-only descriptor of the file at `path` for the duration of the `with`
+        block, reusing an idle descriptor from the pool if there is one.
 
-        Raises BlockingIOError if no descriptor is idle and `may_open` is false.
+        Raises BlockingIOError if the file would have to be opened and `may_open` is false.
         """
         with self._lock:
             if not may_open and path not in self._idle:
@@ -419,8 +436,8 @@ class DescriptorPool:
             self._return_to_pool(path, fd)
 
     def close_descriptors_of_file(self, path: Path) -> None:
-        """Close the descriptors of a removed file. Descriptors in use are closed when they are
-        returned.
+        """Close the pooled descriptors of a file that was deleted, so that its disk space is freed.
+        Descriptors that readers are still using are closed when the readers finish.
         """
         with self._lock:
             if path in self._used:
@@ -430,7 +447,9 @@ class DescriptorPool:
             self._files.close_deleted_file(fd)
 
     def close(self) -> None:
-        """Close all idle descriptors, and those in use when they are returned."""
+        """Close all idle file descriptors in the pool. Descriptors that readers are still using are
+        closed when the readers finish.
+        """
         with self._lock:
             closing = [fd for idle in self._idle.values() for fd in idle]
             self._idle.clear()

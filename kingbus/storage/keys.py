@@ -57,31 +57,38 @@ def checkpoint_key(channel: int) -> bytes:
 
 
 def batch_key(channel: int, index: int) -> bytes:
-    """Return the RocksDB key of the metadata about the binlog events in Raft log entry `index`."""
+    """Return the RocksDB key under which the metadata of the binlog events in Raft log entry
+    `index` is stored, for the given replication channel.
+    """
     return _ROW_KEY_STRUCT.pack(b"b", channel, index)
 
 
 def span_summary_key(channel: int, index: int) -> bytes:
-    """Return the RocksDB key of the summary of a span (a group of small Raft log entries that is
-    read at once) that begins with entry `index`.
+    """Return the RocksDB key of the summary of a "span": about 1 MiB of consecutive small Raft log
+    entries, which a reader can fetch at once or skip. `index` is the span's first entry.
     """
     return _ROW_KEY_STRUCT.pack(b"n", channel, index)
 
 
 def span_byte_layout_key(channel: int, index: int) -> bytes:
-    """Return the RocksDB key of the byte layout of a span (a group of small Raft log entries that
-    is read at once) that ends with entry `index`.
+    """Return the RocksDB key that stores where the binlog events of a "span" lie in the Raft log's
+    files. A span is about 1 MiB of consecutive small Raft log entries, and `index` is its last
+    entry.
     """
     return _ROW_KEY_STRUCT.pack(b"l", channel, index)
 
 
 def file_key(channel: int, ordinal: int) -> bytes:
-    """Return the database key of a binlog file's row."""
+    """Return the RocksDB key of the metadata of a replication channel's `ordinal`-th binlog
+    file.
+    """
     return _ROW_KEY_STRUCT.pack(b"f", channel, ordinal)
 
 
 def file_start_state_key(channel: int, ordinal: int) -> bytes:
-    """Return the database key of the relay state just before a binlog file began."""
+    """Return the RocksDB key of the replicated state that was saved just before a replication
+    channel's `ordinal`-th binlog file began.
+    """
     return _ROW_KEY_STRUCT.pack(b"t", channel, ordinal)
 
 

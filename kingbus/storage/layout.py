@@ -1,6 +1,7 @@
-"""The names of all files and folders in a data directory. No other module spells these names.
+"""Defines the names of all files and subdirectories in a node's data directory, so that no other
+module hard-codes them.
 
-The modules `segment` and `database` name the files inside `log/` and `state/`.
+The files inside `log/` and `state/` are named by the modules `segment` and `database`.
 """
 
 from typing import Final
@@ -8,12 +9,12 @@ from typing import Final
 FORMAT_FILE: Final = "FORMAT"
 """The file with the data directory's format version, as one number in text."""
 LOCK_FILE: Final = "LOCK"
-"""The lock file of the process that uses the directory, with its process id. `log/` has its own
-lock file.
+"""The file that a process locks while it uses the data directory, and into which it writes its
+process id. The subdirectory `log/` has its own lock file of the same name.
 """
 IDENTITY_FILE: Final = "identity.json"
-"""The file with the member's name, member id and cluster id. It is only rewritten when the member
-is forced into a new cluster.
+"""The file with the name, member id and cluster id of the node that owns the data directory. It is
+rewritten only by `--force-new-cluster`.
 """
 
 LOG_DIRECTORY: Final = "log"
@@ -25,13 +26,19 @@ LOG_START_FILE: Final = "log-start"
 when older entries are purged, so that the RocksDB database can still be rebuilt from the log.
 """
 STATE_DIRECTORY: Final = "state"
-"""The folder of the state database, which can be rebuilt from the log."""
+"""The subdirectory with the node's RocksDB database, which can be rebuilt from the Raft log."""
 DAMAGED_STATE_PREFIX: Final = "state.damaged-"
-"""The name of a damaged database that was moved aside is this prefix followed by a number."""
+"""A corrupt RocksDB directory is renamed to this prefix followed by a number, such as
+`state.damaged-1`, before the database is rebuilt.
+"""
 BALLAST_FILE: Final = "ballast"
-"""The file that reserves disk space for the database. It is deleted when the disk is full."""
+"""The placeholder file that holds emergency disk space. It is deleted when the disk is full, so
+that RocksDB can still write.
+"""
 COPY_DIRECTORY: Final = "copy"
-"""The folder in which files copied from another member wait until they are installed."""
+"""The subdirectory in which Raft log and RocksDB files copied from another node are collected,
+until they replace this node's own files.
+"""
 PENDING_OPERATIONS_FILE: Final = "installing"
 """The file that lists the renames and writes that install files copied from another node. After a
 crash, opening the data directory completes these operations.
@@ -41,13 +48,20 @@ CHECKPOINT_DIRECTORY: Final = "checkpoint"
 files for another node to copy.
 """
 
-# A node refuses to start in a directory that contains any of the next three files.
+# A node refuses to start if its data directory contains RESTORING_FILE, REMOVED_MARKER_FILE or
+# LOST_LOG_MARKER_FILE.
 RESTORING_FILE: Final = "restoring"
-"""The marker file that exists while a restore from an archive is incomplete."""
+"""The marker file that exists while `kingbus storage restore` has not finished filling the data
+directory from a binlog archive.
+"""
 REMOVED_MARKER_FILE: Final = "removed.json"
-"""The marker file that says that the member was removed from the cluster."""
+"""The marker file that a node writes when it is removed from the cluster, so that it refuses to
+start again in this data directory.
+"""
 LOST_LOG_MARKER_FILE: Final = "forgot.json"
-"""The marker file that says that the member lost its log and then started with an empty log."""
+"""The marker file that a node writes when it finds that it has lost its Raft log and started with
+an empty one. The node then refuses to start again in this data directory.
+"""
 
 UNCONFIRMED_EMPTY_LOG_FILE: Final = "unconfirmed"
 """A marker file that exists while a node that started with an empty Raft log has not yet confirmed
@@ -58,14 +72,16 @@ LOGIN_BARRIER_INDEX_FILE: Final = "logins-from"
 so that the node does not use outdated user accounts.
 """
 RESTORED_FILE: Final = "restored-from"
-"""The file that names the archive from which the directory was restored."""
+"""The file that records from which binlog archive `kingbus storage restore` filled this data
+directory.
+"""
 JOINED_MEMBERS_FILE: Final = "joined.members"
-"""The file with the membership that a node received when it joined. The file is empty while it is
-unknown whether the cluster has added the node.
+"""The file with the list of cluster members that a new node received when it joined. The file is
+empty while the node does not yet know whether its request to join succeeded.
 """
 PEER_URL_FILE: Final = "peer-url"
-"""The file with the URL at which other members reach this node, if the configured URL is a
-wildcard.
+"""The file that remembers the URL at which other nodes reach this node, if the configured peer URL
+has a wildcard host such as 0.0.0.0.
 """
 STANDALONE_PEER_URL_FILE: Final = "standalone-peer"
 """The file in which a node that runs without a configuration file remembers its peer URL, which
@@ -73,7 +89,9 @@ identifies the node.
 """
 
 KEY_FILE: Final = "cluster.key"
-"""The file with the cluster key, unless `cluster-key-file` is set."""
+"""The file with the secret key that all nodes of the cluster share. It is used unless the setting
+`cluster-key-file` names another file.
+"""
 PEER_TLS_FILE: Final = "peer-tls"
 """A marker file that says that the cluster requires TLS certificates between its nodes. The marker
 is needed because a node that has just joined, or installed a snapshot, may not have that setting in
@@ -84,9 +102,13 @@ CERTIFICATE_AUTHORITY_FILE: Final = "authority"
 The file is written only after that authority has changed.
 """
 PASSWORD_DIGESTS_FILE: Final = "passwords-read"
-"""The file with digests of the password files' contents when they were last read."""
+"""The file with hashes of the configured password files as they were last read, so that the node
+can tell whether a password has changed since.
+"""
 REPLICA_POSITIONS_FILE: Final = "replicas-seen"
-"""The file with the replicas' last known positions, which must survive a restart of all members."""
+"""The file with each replica's last known binlog position, so that the files which replicas still
+need are known even after all nodes have restarted.
+"""
 
 FILES_CREATED_BEFORE_JOINING: Final = (STATE_DIRECTORY, BALLAST_FILE, FORMAT_FILE, LOCK_FILE)
 """The files and directories that a starting node creates before any cluster has accepted the node.
@@ -115,6 +137,6 @@ cluster member. Removing them in this order is safe even if the removal is inter
 UNUSED_DIRECTORY_FILE_NAMES: Final = frozenset(
     {FORMAT_FILE, f"{FORMAT_FILE}.new", LOCK_FILE, "lost+found", f"{RESTORING_FILE}.new"}
 )
-"""The names that an unused data directory may contain, even after an interrupted start or
-restore.
+"""The file names that a data directory may contain and still count as empty for `kingbus storage
+restore`, including leftovers of an interrupted start or restore.
 """

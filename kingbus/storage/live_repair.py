@@ -1,4 +1,6 @@
-"""Repairs a closed segment of an open log while the log's writer and readers keep running."""
+"""Repairs a corrupt Raft log segment file with entries from another node, while this node keeps
+reading and writing its log. The segment that is being appended to cannot be repaired here.
+"""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -18,11 +20,11 @@ def repair_segment(
     head_bytes: MetadataLengthFunction,
     pause: Callable[[], None] = lambda: None,
 ) -> RepairResult | None:
-    """Repair a closed segment and clear its recorded damage. Returns None if the segment was
-    intact.
+    """Repair a Raft log segment file of a running node with entries that `fetch` gets from another
+    node, and clear the file's damage record. Returns None if the file was intact.
 
     This call blocks, and calls `pause` between the steps of a scan. Raises StorageErrors,
-    CompactedError if the segment is no longer in the log, and the errors of `fetch`.
+    CompactedError if the segment has been purged, and the errors of `fetch`.
     """
     files = store.files
     source = RepairEntryProvider(
@@ -45,8 +47,9 @@ def repair_segment(
             repair = SegmentRepair(files, fd, seen, after, source)
             try:
                 if not repair.repair_in_place(pause):
-                    # Take space for the repair even if `reserve-data-size` is used up, because the
-                    # damage may be delaying a purge.
+                    # Reserve disk space for the repaired copy even if the node's disk budget
+                    # (`reserve-data-size`) is used up, because the damage itself may be what blocks
+                    # a purge.
                     store.reserve_temporary_space(seen.file_bytes, to="repair")
                     if files.free_bytes(store.directory) < 2 * seen.file_bytes:
                         raise DiskFullError(

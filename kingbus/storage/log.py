@@ -64,12 +64,13 @@ end of a segment file.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogWrite:
-    """The entries, hard state and snapshot that one write to the log makes durable.
+    """The Raft log entries, hard state (term, vote, commit index) and snapshot to be stored by one
+    call of `LogStore.write`.
 
-    `entries` may hold several appends in a row: an index that is not above the previous index
-    replaces that entry and all later entries. `hard_state` is None if it is unchanged. A `snapshot`
-    is applied first, and replaces the whole log with an empty log that starts after it. Without
-    `must_sync`, a crash may lose this write and all later writes up to the next sync.
+    An entry whose index is not above the previous entry's index replaces that entry and all later
+    entries. `hard_state` is None if it is unchanged. A `snapshot` is applied first, and replaces
+    the whole log with an empty log that starts after the snapshot. Without `must_sync`, a crash may
+    lose this write and all later writes up to the next sync.
     """
 
     entries: Sequence[Entry] = ()
@@ -79,7 +80,9 @@ class LogWrite:
 
 
 class LogStore(RaftLogReader):
-    """The log of one node. Created by `LogStore.open`."""
+    """A node's Raft log on disk, stored in segment files, with methods to append, read and purge
+    entries. Create it with `LogStore.open`.
+    """
 
     def __init__(
         self,
@@ -100,8 +103,9 @@ class LogStore(RaftLogReader):
         self._segment_bytes = segment_bytes
         self.reserve_bytes = reserve_bytes
         self.index_bytes = index_bytes
-        """The part of the configured disk space (`reserve-data-size`) that is set aside for the
-        RocksDB state database. The database's owner sets this value.
+        """The bytes of the node's disk budget (`reserve-data-size`) that are set aside for the
+        RocksDB database, and that the Raft log must not use. The code that opens the database sets
+        this value.
         """
         self.packing_bytes = 0
         """The disk space taken by the temporary file into which a Raft log segment is currently
@@ -121,14 +125,15 @@ class LogStore(RaftLogReader):
         self._hard_state = HardState()
 
         self._snapshot_source: Callable[[], Snapshot] | None = None
-        # This is the newest Raft membership configuration with its log index. The next write saves
-        # it to disk.
+        # The newest cluster membership (voters and learners), with the Raft log index at which it
+        # took effect. It is saved to disk along with the next write.
         self._conf = (0, ConfState())
 
         self._appender: Appender | None = None
         self._unpublished: tuple[LogWrite, LogWriteResult] | None = None
-        # These are the start and end offsets of the entry that `write_single_entry` has written but
-        # readers cannot see yet.
+        # The start and end offsets, in the segment file, of the Raft log entry that
+        # `write_single_entry` has written and `publish_single_entry` has not yet made visible to
+        # readers.
         self._steady: tuple[int, int] | None = None
         self._obsolete: deque[Segment] = deque()
         self._failed: FatalStorageError | None = None
@@ -209,11 +214,11 @@ class LogStore(RaftLogReader):
     def open_for_reading(
         cls, directory: Path, *, files: FileSystem | None = None, keys: Keyring | None = None
     ) -> Self:
-        """Open the log of a stopped node for a tool; changes nothing on disk. Blocks.
+        """Open a stopped node's Raft log read-only, for offline tools. This call blocks.
 
-        Ignores an unsynced tail, which `open` would cut off. Raises the same errors as `open`,
-        including MissingEncryptionKeyError if none of `keys` opens a segment, and StorageError if
-        there is no log.
+        The remains of an interrupted last write are ignored instead of being cut off. Raises the
+        same errors as `open`, including MissingEncryptionKeyError if `keys` lacks a segment's key,
+        and StorageError if there is no log.
         """
         files = files or LocalFileSystem()
         store = cls(
@@ -250,8 +255,8 @@ class LogStore(RaftLogReader):
         self._set_segments(tuple(opened.segments))
 
     def close(self) -> None:
-        """Mark the whole log as durable and close it. This call blocks; calling it again is
-        harmless.
+        """Sync the Raft log, record on disk that all of it is synced, and close its files. This
+        call blocks; calling it again is harmless.
         """
         try:
             if self._failed is None and self._appender is not None:
@@ -260,7 +265,9 @@ class LogStore(RaftLogReader):
             self.abandon()
 
     def abandon(self) -> None:
-        """Close the files and release the lock without writing anything."""
+        """Close the Raft log's files and release its directory lock, without writing or syncing
+        anything.
+        """
         if self._appender is not None:
             self._appender.close()
             self._appender = None
@@ -297,8 +304,8 @@ class LogStore(RaftLogReader):
         except OSError as error:
             raise self._fail("writing the log", error) from error
         except (StorageError, AssertionError):
-            # Refuse all later writes, because part of this write may already be in the file and in
-            # the writer's state.
+            # Refuse all later writes to the Raft log, because this write failed partway, and the
+            # file may no longer match the writer's state in memory.
             self._failed = FatalStorageError(
                 "the Raft log accepts no more writes, because an earlier write failed partway"
             )
@@ -400,10 +407,9 @@ class LogStore(RaftLogReader):
         while self._obsolete:
             segment = self._obsolete.popleft()
             with ExitStack() as holding:
-                # Hold the file open while unlinking it. Otherwise its space would be freed at once,
-                # which stalls writes for 0.1 s.
-                # Ignore a failure to open the file, because the process may be out of file
-                # descriptors.
+                # Hold the segment file open while unlinking it, so that its disk space is freed
+                # later by a background close. Freeing it here would stall writes for 0.1 s. If the
+                # file cannot be opened, for example for lack of descriptors, unlink it anyway.
                 with suppress(OSError):
                     holding.callback(self._files.close_deleted_file, self._files.open(segment.path))
                 with self._naming:
@@ -454,8 +460,8 @@ class LogStore(RaftLogReader):
             if write.snapshot is not None:
                 self._checked.clear()
             if write.entries:
-                # This process wrote the entries, including any replacements, so they need no
-                # verification.
+                # This process has just written these Raft log entries, so their checksums need not
+                # be verified when they are read back.
                 indexes = [entry.index for entry in write.entries]
                 self._checked.add(min(indexes), max(indexes) + 1)
 
@@ -501,10 +507,9 @@ class LogStore(RaftLogReader):
         self._cache.evict_applied_entries(index)
 
     def set_conf_state(self, index: int, conf_state: ConfState) -> None:
-        """Record the Raft configuration as of an applied index, unless a newer configuration is
-        known.
-
-        The configuration is written to disk with the next write.
+        """Remember the cluster membership (voters and learners) as of Raft log entry `index`,
+        unless a newer membership is known. It is saved to disk along with the next write to the
+        log.
         """
         if index >= self._conf[0]:
             self._conf = (index, conf_state)
@@ -526,18 +531,20 @@ class LogStore(RaftLogReader):
         return self._closed_bytes + self._active_bytes
 
     def has_room(self, pending_bytes: int) -> bool:
-        """Return whether `reserve-data-size` leaves space for more Raft log entries after the
-        `pending_bytes` that are being written.
+        """Return whether the Raft log can take more entries within the node's disk budget
+        (`reserve-data-size`), after the `pending_bytes` that are already being written.
 
-        Space is counted in whole segments, because a segment is allocated in full when it begins.
-        `FREE_MARGIN_BYTES_MAX`, or half a segment if that is less, stays free.
+        Space is counted in whole segment files, because each file is allocated in full when it is
+        created. A margin of `FREE_MARGIN_BYTES_MAX`, or half a segment if that is less, is kept
+        free.
         """
         if self.is_out_of_room:
             return False
         segment = self._segment_bytes
         free = self.reserve_bytes - self.index_bytes - self._closed_bytes
         free -= max(segment, self._active_bytes)
-        # The space left in the active segment is already allocated.
+        # The usable space is the rest of the current segment file, which is already allocated, plus
+        # as many whole new segment files as fit into the remaining disk budget.
         room = max(0, segment - self._active_bytes) + max(0, free // segment) * segment
         return room >= min(FREE_MARGIN_BYTES_MAX, segment // 2) + pending_bytes
 
@@ -550,24 +557,25 @@ class LogStore(RaftLogReader):
 
     @property
     def unused_disk_budget_bytes(self) -> int:
-        """The bytes of the configured disk space (`reserve-data-size`) that are left after the
-        database, the log's segment files and the preallocated next segment.
+        """The bytes of the node's disk budget (`reserve-data-size`) that are not taken by the
+        RocksDB database, the Raft log's segment files (including the preallocated next one) or
+        temporary files.
         """
         return self._spare_reserve_bytes(self._closed_bytes)
 
     @property
     def directory(self) -> Path:
-        """The directory that contains the segment files."""
+        """The directory that contains the Raft log's segment files."""
         return self._directory
 
     @property
     def files(self) -> FileSystem:
-        """The file system of the directory."""
+        """The interface through which the Raft log does its file I/O; tests can replace it."""
         return self._files
 
     @property
     def at_rest(self) -> LogEncodingSettings:
-        """The compression and encryption settings for new entries."""
+        """The settings with which new Raft log entries are compressed and encrypted on disk."""
         return self._at_rest
 
     def form(self) -> LogEncodingSettings:
@@ -579,25 +587,25 @@ class LogStore(RaftLogReader):
         return LogEncodingSettings(level=int(header.transforms and key is None), key=key)
 
     def encrypt_span_summary(self, data: bytes) -> bytes:
-        """Encode a summary of Raft log entries (such as their table names) for storage in the
-        database.
+        """Prepare a summary of Raft log entries (such as the names of the tables that they change)
+        for storage in RocksDB.
 
-        The summary is encrypted if any log entries are encrypted. This method is thread-safe.
+        The summary is encrypted if any part of the Raft log is encrypted, because it reveals the
+        log's content. This method is thread-safe.
         """
         key_id = self._at_rest.key_id or next((key.key_id for key in self.keys), "")
         return encrypt_span_summary(data, self.keys, key_id)
 
     def open_note(self, stored: bytes) -> bytes | None:
-        """Decode a stored summary of Raft log entries that `encrypt_span_summary` has encoded, or
-        return None if it cannot be decrypted.
-
-        This method is thread-safe.
+        """Decrypt a summary of Raft log entries that `encrypt_span_summary` prepared for storage in
+        RocksDB. Returns None if the key is unknown or the data is damaged. This method is
+        thread-safe.
         """
         return open_note(stored, self.keys)
 
     def get_encoding_status(self) -> LogEncodingStatus:
-        """Report the compression and encryption settings and statistics of this log, without
-        blocking.
+        """Return the Raft log's compression and encryption settings, with statistics such as the
+        bytes written before and after compression. This call never blocks.
         """
         packer = self._appender.packer if self._appender is not None else None
         headers = [segment.header for segment in self._segments]
@@ -614,12 +622,14 @@ class LogStore(RaftLogReader):
 
     @property
     def is_out_of_room(self) -> bool:
-        """Whether the file system had no space for the next segment."""
+        """Whether the disk is full: the last attempt to write to the Raft log or to allocate its
+        next segment file failed for lack of space.
+        """
         return self._appender is not None and self._appender.space_exhausted
 
     @property
     def last_sync_seconds(self) -> float:
-        """How long the last sync took."""
+        """How many seconds the most recent fdatasync of the Raft log took."""
         return self._appender.last_sync_seconds if self._appender is not None else 0.0
 
     def initial_state(self) -> tuple[HardState, ConfState]:

@@ -1,8 +1,8 @@
-"""Finds the keys with which parts of a node's log may be encrypted.
+"""Loads the keys that decrypt a node's Raft log on disk.
 
-The keys come from the configuration or from the file given to a tool, and otherwise from the data
-directory. A missing key is reported where it is needed: by `LogStore.open`, and by
-`KeyDistribution` for passwords. This module must not depend on what is encrypted.
+The keys are derived from the cluster's shared secret, which comes from the configuration or a key
+file given to a command, and otherwise from the data directory. A missing key is no error here;
+`LogStore.open` reports it if a segment needs the key.
 """
 
 from pathlib import Path
@@ -15,10 +15,10 @@ __all__ = ["load_log_keys_from_file", "log_keys"]
 
 
 def log_keys(data_dir: Path, configured: ClusterSecret | None) -> Keyring:
-    """Derive the log's encryption keys from the configured secret, or else from the data
-    directory's.
+    """Derive the keys that encrypt the Raft log from the cluster secret `configured` or, if that is
+    None, from the key file in the data directory.
 
-    The keyring is empty if there is no usable secret. This call blocks.
+    The result is empty if there is no usable secret. This call blocks.
     """
     try:
         secret = configured or ClusterSecret.load(data_dir / KEY_FILE)
@@ -28,8 +28,8 @@ def log_keys(data_dir: Path, configured: ClusterSecret | None) -> Keyring:
 
 
 def load_log_keys_from_file(data_dir: Path, key_file: Path | None) -> Keyring:
-    """Derive the log's encryption keys from `key_file`, or from the data directory if it is None.
-
-    Raises SecretError if `key_file` is invalid.
+    """Derive the keys that encrypt the Raft log from the cluster secret in `key_file` or, if
+    `key_file` is None, from the key file in the data directory. Raises SecretError if `key_file` is
+    invalid.
     """
     return log_keys(data_dir, ClusterSecret.load(key_file) if key_file is not None else None)

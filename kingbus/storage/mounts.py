@@ -1,4 +1,6 @@
-"""Tells from Linux's table of mounts how a file system writes. See proc_pid_mountinfo(5)."""
+"""Finds out from /proc/self/mountinfo whether a directory's file system overwrites data in place,
+as ext4 and XFS do. On such file systems, pre-filling the Raft log with zeros makes syncs faster.
+"""
 
 import os
 from pathlib import Path
@@ -22,17 +24,18 @@ def overwrites_in_place(directory: Path) -> bool:
 
 
 def device_overwrites_in_place(mount_table: bytes, device: int) -> bool:
-    """Return whether the table lists the device as XFS, or as ext4 that does not journal data.
+    """Return whether `mount_table`, the content of /proc/self/mountinfo, lists `device` as XFS, or
+    as ext4 without `data=journal`.
 
-    Every other type counts as false, also an unknown one. btrfs, ZFS and bcachefs put each write
-    into new blocks, tmpfs has no blocks, and the disk behind a network file system is unknown.
+    Any other file system gives False: btrfs, ZFS and bcachefs put each write into new blocks, tmpfs
+    has no blocks, and the disk behind a network file system is unknown.
     """
     number = b"%d:%d" % (os.major(device), os.minor(device))
     for line in mount_table.split(b"\n"):
         mount, _, file_system = line.partition(b" - ")
         if mount.split(b" ")[2:3] == [number]:
-            # The fields after the dash are the file system's type, its source device and its mount
-            # options.
+            # In a line of /proc/self/mountinfo, the fields after " - " are the file system type,
+            # the source device and the mount options.
             fields = file_system.split(b" ")
             return fields[0] in _IN_PLACE_FILE_SYSTEMS and b"data=journal" not in fields[-1].split(
                 b","

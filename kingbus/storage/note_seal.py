@@ -15,14 +15,15 @@ from kingbus.storage.at_rest import Keyring
 
 _UNENCRYPTED_KEY_ID: Final = bytes(8)
 _KEY_DERIVATION_SALT: Final = b"notes"
-"""The salt for deriving the key that encrypts the database's summaries of log entries. It takes the
-place of a segment id, so that the summaries have their own key.
+"""The HKDF salt for the key that encrypts the summaries of Raft log entries stored in RocksDB. Log
+segment files use their random ids as salt, so the summaries get a key of their own.
 """
 
 
 def encrypt_span_summary(data: bytes, keys: Keyring, key_id: str) -> bytes:
-    """Encode a summary of Raft log entries for the database, encrypted with the key `key_id` unless
-    that id is empty.
+    """Encrypt a summary of Raft log entries (such as their table names) with the key `key_id`, for
+    storage in RocksDB. If `key_id` is empty, the summary is only prefixed with a marker for "not
+    encrypted".
     """
     if not key_id:
         return _UNENCRYPTED_KEY_ID + data
@@ -35,8 +36,8 @@ def encrypt_span_summary(data: bytes, keys: Keyring, key_id: str) -> bytes:
 
 
 def open_note(stored: bytes, keys: Keyring) -> bytes | None:
-    """Decode a summary of Raft log entries from the database, or return None if its encryption key
-    is unknown or the data was modified.
+    """Decrypt a summary of Raft log entries that `encrypt_span_summary` prepared for storage in
+    RocksDB. Returns None if the encryption key is unknown or the data was modified.
     """
     key, rest = stored[: len(_UNENCRYPTED_KEY_ID)], stored[len(_UNENCRYPTED_KEY_ID) :]
     if key == _UNENCRYPTED_KEY_ID:

@@ -75,11 +75,15 @@ class LogOpener:
     load_index: Callable[[Segment], SegmentIndex]
 
     def run(self) -> OpenedLogState:
-        """Open or create the log. The caller must hold the directory's lock. This call blocks."""
+        """Open the Raft log for writing, or create an empty log, after cleaning up whatever a crash
+        left behind. The caller must hold the log directory's lock. This call blocks.
+        """
         files, directory = self.files, self.directory
         names = files.names(directory)
         for name in (PREALLOCATED_SEGMENT_FILE, REPAIR_TEMP_FILE, PACKING_TEMP_FILE):
-            if name in names:  # An interrupted run may have left an incomplete segment.
+            # Delete temporary segment files that the previous process left behind, because they may
+            # be incomplete.
+            if name in names:
                 files.unlink(directory / name)
         problems = self._check_space()
         found = find_log(files, directory)
@@ -143,7 +147,8 @@ class LogOpener:
             # records now count as part of the Raft log, so write them again to make sure that they
             # reach the disk.
             rewrite_unsynced_tail(files, fd, active, replay)
-            # Cut off any old bytes after the last valid record.
+            # Cut off everything after the Raft log's last valid record, such as the remains of a
+            # write that a crash interrupted.
             files.truncate(fd, replay.end)
             try:
                 files.allocate(fd, max(self.segment_bytes, replay.end))
@@ -179,7 +184,8 @@ class LogOpener:
             )
             if not held:
                 raise NotEnoughSpaceError(problem)
-            # Open the log anyway, so that the node can serve the stored entries.
+            # The disk is too full for new segment files, but the Raft log already has data. Only
+            # warn, so that the node can still serve the stored binlog.
             return [
                 Problem(
                     code=GENERIC_WARNING_CODE,
@@ -198,9 +204,10 @@ class LogOpener:
 
 
 def open_log_read_only(files: FileSystem, directory: Path, keys: Keyring) -> OpenedLogState:
-    """Open the log of a stopped node for reading, without changing any file.
+    """Open a stopped node's Raft log for reading, without changing any file. This call blocks.
 
-    This call blocks. Raises StorageError if there is no log, and the errors of `LogStore.open`.
+    Raises StorageError if there is no log, CorruptRecordError if the log is damaged, and
+    MissingEncryptionKeyError if `keys` lacks a needed key.
     """
     found = find_log(files, directory)
     if found is None:

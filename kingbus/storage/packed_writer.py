@@ -1,10 +1,9 @@
-"""Writes a packed segment into a new file: header, blocks, index.
+"""Writes a compacted ("packed") Raft log segment file: a header, blocks of many entries each, an
+index of the blocks, and a trailer.
 
-    header | BLOCK | BLOCK | ... | INDEX | trailer
-
-It has no marks and no hard states: it is durable as a whole before it gets its name, and is never
-the last segment. This module must not depend on where the entries come from, or on when the file
-gets its name.
+Unlike an ordinary segment, the file has no sync marks and no Raft term or vote, because it is
+synced as a whole before it is renamed into place, and is never the newest segment. This module must
+not depend on where the entries come from, or on when the file is renamed.
 """
 
 from collections.abc import Iterable
@@ -85,14 +84,17 @@ class PackedWriter:
             waiting.append(entry)
 
     def append_encoded_block(self, place: BlockEntryRange, body: bytes, flags: int) -> None:
-        """Append a block of Raft log entries without encoding it again. The block must come from a
-        file with the same segment header.
+        """Append an already encoded block of Raft log entries to the compacted segment file, as a
+        repair does with intact blocks. The block must come from a file with the same segment
+        header, so that its encryption key matches.
         """
         self._write_pending_entries()
         self._write_block_record(place, body, flags)
 
     def finish(self) -> None:
-        """Write the last block and the segment's index, and sync the file."""
+        """Complete the compacted Raft log segment file: write any buffered entries and the index of
+        block offsets, and sync the file.
+        """
         self._write_pending_entries()
         footer = pack_footer(self.index, self.size, self._previous)
         self.size = write_all(self._files, self._fd, [footer], self.size)
@@ -106,8 +108,9 @@ class PackedWriter:
         place, body, flags = pack_block(
             entries, self._head_bytes, level=self._level, cipher=cipher, nonce=nonce
         )
-        # Decode the block again before writing it. It will be the only copy of these entries on
-        # this disk, and its checksum would not reveal a fault in encoding.
+        # Decode the new block and compare it with the original Raft log entries before writing it.
+        # The block will be this node's only copy of the entries, and a checksum would not reveal an
+        # encoding bug.
         try:
             block = decode_block(body, flags, cipher, place)
             found = list(block.data(place.first, place.first + place.count))

@@ -77,8 +77,9 @@ class Packing:
         self._refused: set[int] = set()
 
     def has_segment_to_pack(self, applied: int) -> bool:
-        """Return whether a Raft log segment is being rewritten in compact (packed) form, or is
-        ready for that. This call never blocks.
+        """Return whether `step` has work to do: a Raft log segment file is being compacted, or a
+        file whose entries are all at or below the index `applied` is worth compacting. This call
+        never blocks.
         """
         return self._copy is not None or self._choose_segment_to_pack(applied) is not None
 
@@ -104,7 +105,8 @@ class Packing:
                 if self._copy
                 else self._begin_packed_copy(segment, stop)
             )
-        # Give up on this segment, because it was purged or replaced by a snapshot meanwhile.
+        # Stop compacting this Raft log segment, because its entries have meanwhile been purged or
+        # replaced by a Raft snapshot.
         except (CompactedError, UnavailableError):
             self.discard()
             return True
@@ -126,7 +128,9 @@ class Packing:
         """
         fd, self._fd, self._copy = self._fd, None, None
         if fd is not None:
-            with suppress(OSError):  # The next start removes a leftover file.
+            # Ignore a failure to delete the temporary file, because the node's next start deletes
+            # it anyway.
+            with suppress(OSError):
                 self._files.unlink(self._path)
             with suppress(OSError):
                 self._files.close_deleted_file(fd)
@@ -179,7 +183,8 @@ class Packing:
             segment.file_bytes
         ):
             return False
-        # An encrypted segment stays encrypted, even if encryption is now off for new entries.
+        # Encrypt the compacted Raft log segment if the original was encrypted, even if encryption
+        # has since been turned off for new entries.
         key_id, level = store.at_rest.key_id or segment.header.key_id, store.at_rest.level
         header = replace(
             segment.header, packed=True, key_id=key_id, transforms=bool(level or key_id)
@@ -219,8 +224,8 @@ class Packing:
             store.packing_bytes = writer.size + self._block_bytes
             return True
         writer.finish()
-        # Keep the original segment if the rewritten file is no smaller, which happens after
-        # compression was turned off.
+        # Keep the original Raft log segment file if the compacted copy is not smaller. That can
+        # happen if the original was compressed and compression has since been turned off.
         if writer.size >= copy.segment.file_bytes:
             self._refused.add(copy.segment.sequence)
         elif store.replace_segment(

@@ -63,7 +63,9 @@ stores.
 
 
 class RecordKind(IntEnum):
-    """What a record contains. 0 is not used, because preallocated space is 0."""
+    """The type of a record in a Raft log segment file, as stored in the record's header. The value
+    0 is unused, so that preallocated zeros never look like a record.
+    """
 
     ENTRY = 1
     HARD_STATE = 2
@@ -84,7 +86,9 @@ def pack_header(
     term: int,
     flags: int = 0,
 ) -> tuple[bytes, int]:
-    """Encode a record's header, and return it with its CRC, to which the next record is chained."""
+    """Encode the header of a record in a Raft log segment file. Returns the header and its CRC,
+    which the next record's header must contain as `previous`.
+    """
     checked = _CHECKSUMMED_FIELDS_STRUCT.pack(
         previous, body_crc, length, kind, entry_type, flags, index, term
     )
@@ -93,7 +97,10 @@ def pack_header(
 
 
 def pack_record(kind: RecordKind, body: bytes, previous: int) -> tuple[bytes, int]:
-    """Encode a complete record that is not an entry, and return it with its header's CRC."""
+    """Encode the header and body of a Raft log record that is not a log entry, such as the hard
+    state or a sync mark. Returns the bytes and the header's CRC, which the next record needs as
+    `previous`.
+    """
     header, crc = pack_header(
         previous=previous,
         body_crc=crc32(body),
@@ -110,7 +117,9 @@ HARD_STATE_STRUCT = struct.Struct("<QQQ")
 
 
 def pack_hard_state(state: HardState) -> bytes:
-    """Encode a hard state as the body of a HARD_STATE record."""
+    """Encode Raft's term, vote and commit index as the body of a HARD_STATE record in a log segment
+    file.
+    """
     return HARD_STATE_STRUCT.pack(state.term, state.vote, state.commit)
 
 
@@ -132,14 +141,16 @@ class LogStart:
     conf_state: ConfState = field(default_factory=ConfState)
 
     def pack(self) -> bytes:
-        """Encode the log start as the body of a LOG_START record."""
+        """Encode the Raft log's start position and the cluster membership as the body of a
+        LOG_START record in a segment file.
+        """
         fixed = _LOG_START_STRUCT.pack(self.index, self.term, self.conf_index)
         return fixed + conf_state_to_pb(self.conf_state).SerializeToString(deterministic=True)
 
     @classmethod
     def unpack(cls, body: bytes) -> "LogStart":
-        """Decode a LOG_START record's body. Raises struct.error or protobuf's DecodeError if it is
-        invalid.
+        """Decode the Raft log's start position and the cluster membership from the body of a
+        LOG_START record. Raises struct.error or protobuf's DecodeError if the body is invalid.
         """
         index, term, conf_index = _LOG_START_STRUCT.unpack_from(body)
         message = raft_pb2.ConfState.FromString(body[_LOG_START_STRUCT.size :])
@@ -173,7 +184,9 @@ class SyncedMark:
 
     @classmethod
     def unpack(cls, body: bytes) -> "SyncedMark":
-        """Decode a SYNCED record's body. Raises struct.error if its length is wrong."""
+        """Decode a sync mark, which says up to which offset a Raft log segment file was synced,
+        from the body of a SYNCED record. Raises struct.error if the length is wrong.
+        """
         segment_id, position, synced = SYNC_MARK_STRUCT.unpack(body)
         return cls(segment_id=segment_id, position=position, synced=synced)
 
@@ -205,12 +218,12 @@ def encode_records_around_entry(
     previous: int,
     state: HardState | None,
 ) -> tuple[bytes, bytes, int]:
-    """Encode the records that surround one Raft log entry's data on disk, for the fast path that
-    writes a single entry.
+    """Encode the bytes that go before and after one Raft log entry's data in a segment file, for
+    the fast path that appends a single entry.
 
-    Returns the bytes before the data (a sync mark and the entry's header), the bytes after it (the
-    hard state, if any), and the last record's CRC. `pack_record` and `pack_header` give the same
-    bytes, with twice as many calls.
+    Returns the prefix (a record of the offset synced so far, and the entry's header), the suffix
+    (Raft's hard state, if `state` is given), and the last record's CRC. The result equals that of
+    `pack_record` and `pack_header`, but takes half as many calls.
     """
     mark = SYNC_MARK_STRUCT.pack(segment_id, position, synced)
     of_mark = _CHECKSUMMED_FIELDS_STRUCT.pack(
@@ -233,7 +246,9 @@ def encode_records_around_entry(
 
 
 def conf_state_to_pb(state: ConfState) -> raft_pb2.ConfState:
-    """Convert a Raft configuration to the protobuf message that is sent to peers and stored."""
+    """Convert a Raft cluster membership (voters and learners) to the protobuf message that is
+    stored on disk and sent to other nodes.
+    """
     return raft_pb2.ConfState(
         voters=state.voters,
         learners=state.learners,
@@ -244,7 +259,9 @@ def conf_state_to_pb(state: ConfState) -> raft_pb2.ConfState:
 
 
 def conf_state_from_pb(message: raft_pb2.ConfState) -> ConfState:
-    """Convert a protobuf message to a Raft configuration."""
+    """Convert a Raft cluster membership (voters and learners) from its protobuf message to a
+    `ConfState` object.
+    """
     return ConfState(
         voters=tuple(message.voters),
         learners=tuple(message.learners),
@@ -255,7 +272,9 @@ def conf_state_from_pb(message: raft_pb2.ConfState) -> ConfState:
 
 
 def snapshot_to_pb(snapshot: Snapshot) -> raft_pb2.Snapshot:
-    """Convert a snapshot to the protobuf message that is sent to peers and stored."""
+    """Convert a Raft snapshot to the protobuf message that is stored on disk and sent to other
+    nodes.
+    """
     return raft_pb2.Snapshot(
         index=snapshot.index,
         term=snapshot.term,
@@ -266,7 +285,7 @@ def snapshot_to_pb(snapshot: Snapshot) -> raft_pb2.Snapshot:
 
 
 def snapshot_from_pb(message: raft_pb2.Snapshot) -> Snapshot:
-    """Convert a protobuf message to a snapshot."""
+    """Convert a Raft snapshot from its protobuf message to a `Snapshot` object."""
     return Snapshot(
         index=message.index,
         term=message.term,

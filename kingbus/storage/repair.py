@@ -1,12 +1,13 @@
-"""Repairs damaged parts of a log with entries from a peer.
+"""Repairs corrupt Raft log segment files with entries fetched from another node.
 
-A record is restored in place if the chain of checksums proves that the rebuilt record equals the
-original byte for byte: the next record's header contains its checksum. The last segment, the only
-segment whose votes count, can only be repaired in that way. In a closed segment only the entries
-matter. If the proof is lost too, a closed segment is rewritten in the same format, from the entries
-or blocks that still verify and the peer's entries, and the new file is renamed over the old file.
-The index at a segment's end is rebuilt without a peer. Any other damage is refused with an error
-that names its location. This module must not depend on how a peer is reached.
+A record is restored in place only if checksums prove that the rebuilt record equals the original:
+normally the next record's header contains its checksum. The newest segment, which holds this node's
+Raft vote, can be repaired only in that way. In older segments only the entries matter, so without
+such proof the file is rewritten from its intact entries and the other node's, and renamed over the
+old file.
+
+A segment's offset index is rebuilt without another node. Any other damage raises an error that
+names its location. This module must not depend on how the other node is reached.
 """
 
 from collections.abc import Callable, Iterator
@@ -116,7 +117,8 @@ def repair_log(
         if REPAIR_TEMP_FILE in files.names(directory):
             files.unlink(directory / REPAIR_TEMP_FILE)
         yield from _repair_headers(files, directory)
-        # Repair the last segment first, because its records say where the log begins.
+        # Repair the newest segment file first, because it records the Raft log's first index, which
+        # determines which older files belong to the log.
         yield from _repair_last_segment(files, directory, source)
         found = find_log(files, directory)
         if found is None:
@@ -132,9 +134,11 @@ def repair_log(
 
 
 def _repair_headers(files: FileSystem, directory: Path) -> Iterator[RepairResult]:
-    """Repair segment headers in which one byte is damaged.
+    """Repair each Raft log segment file in `directory` whose header has exactly one damaged byte,
+    and yield the repairs.
 
-    No peer has a segment's header, but its checksum identifies one changed byte.
+    A header cannot be fetched from another node, but its checksum is enough to find and correct one
+    wrong byte.
     """
     for path in (
         directory / name for name in files.names(directory) if parse_segment_sequence(name)
@@ -249,8 +253,8 @@ class SegmentRepair:
         )
 
     def rewrite(self, install: Callable[[Path, SegmentIndex], None]) -> None:
-        """Write and sync a repaired copy of the segment, and call `install` to rename it into
-        place.
+        """Write a repaired copy of the corrupt Raft log segment to a temporary file, sync it, and
+        call `install` with the file's path and offset index to rename it over the original.
         """
         files, path = self._files, self._segment.path.parent / REPAIR_TEMP_FILE
         fd = files.open(path, create=True)
@@ -263,7 +267,8 @@ class SegmentRepair:
             )
         except BaseException:
             with suppress(FileNotFoundError):
-                # Delete the incomplete copy, because it may be filling the disk.
+                # The repair failed, so delete the half-written copy of the segment file, which may
+                # be what filled the disk.
                 files.unlink(path)
             raise
         finally:
@@ -341,8 +346,9 @@ class SegmentRepair:
         return index
 
     def _entries_with_bodies(self) -> Iterator[tuple[Entry, bytes, int]]:
-        """Yield each entry of the segment with its record's body and flags, fetching lost entries
-        from the peer.
+        """Yield (entry, stored bytes, encoding flags) for every Raft log entry of the corrupt
+        segment file, in order. Intact entries come from the file, and damaged ones are fetched from
+        another node.
         """
         at, stop = self._segment.first_index, self._after.first_index
         for found in _intact_entries(self._files, self._fd, self._index):
@@ -455,7 +461,8 @@ def _intact_entries(
         while at + HEADER_BYTES <= end:
             header = files.pread(fd, HEADER_BYTES, at)
             if not _read_record_kind(header):
-                # Skip past the damaged header to the next offset that the segment's index records.
+                # This record's header is damaged, so its length is unknown. Continue at the next
+                # record offset that is listed in the segment file's index.
                 break
             _, _, body_crc, length, kind, entry_type, flags, found, term = (
                 RECORD_HEADER_STRUCT.unpack(header)
@@ -490,8 +497,8 @@ def _repair_last_segment(
             except CorruptRecordError:
                 idle = read_idle_sync_mark(files, directory / SYNC_MARK_FILE)
                 if idle is not None and idle.position > segment.sequence:
-                    # Give up, because a later segment file existed and is missing, which no repair
-                    # of this file can mend.
+                    # A newer Raft log segment file once existed and is now missing. Repairing this
+                    # file cannot bring that one back, so give up.
                     raise
             what, record, taken = _DamagedRecordRebuilder(
                 files, fd, segment, replay, source
@@ -524,9 +531,11 @@ class _DamagedRecordRebuilder:
         self._previous = replay.previous
 
     def rebuild_in_last_segment(self) -> tuple[str, bytes, int]:
-        """Rebuild a record of the last segment, or raise CannotRepairError.
+        """Rebuild the first damaged record of the Raft log's newest segment file. Raises
+        CannotRepairError if no guess matches the surviving checksums.
 
-        Returns the record's kind and bytes, and how many entries came from the peer.
+        Returns a description of the record, its bytes, and how many entries were fetched from
+        another node.
         """
         if found := self._find_matching_rebuilt_record(
             self._guess_sync_mark_records(),
@@ -598,8 +607,9 @@ class _DamagedRecordRebuilder:
         idle = _idle_sync_mark_has_offset(
             self._files, self._segment, self._at + SYNC_MARK_RECORD_BYTES
         )
-        # Search the whole segment for possible synced offsets only if the damaged record looks like
-        # a sync mark, because the search is slow.
+        # A sync mark stores an earlier record boundary of the segment file. Listing all boundaries
+        # as guesses is slow, so do that only if the damaged record has a sync mark's type or
+        # length.
         around = self._files.pread(self._fd, SYNC_MARK_RECORD_BYTES + HEADER_BYTES, self._at)
         is_mark = _read_record_kind(
             around[:HEADER_BYTES]
@@ -646,8 +656,8 @@ class _DamagedRecordRebuilder:
                 yield "the record of the start of the Raft log", record, crc, 0
 
     def _oldest_segment(self) -> tuple[SegmentHeader, int]:
-        """Return the oldest segment's header, and the exclusive upper bound for the log's start
-        index.
+        """Return the header of the oldest Raft log segment file, and the index below which the
+        log's start must lie. The two bound the guesses for a damaged record of the log's start.
         """
         files, directory = self._files, self._segment.path.parent
         names = [
@@ -695,7 +705,9 @@ class _DamagedRecordRebuilder:
 
 
 def _read_record_kind(header: bytes) -> int:
-    """Return the `RecordKind` in a record's header, or 0 if the header does not verify."""
+    """Return the `RecordKind` number from the header of a record in a Raft log segment file, or 0
+    if the header is truncated or its checksum is wrong.
+    """
     if (
         len(header) < HEADER_BYTES
         or crc32(header[CRC_BYTES:]) != RECORD_HEADER_STRUCT.unpack(header)[0]

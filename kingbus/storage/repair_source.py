@@ -1,4 +1,6 @@
-"""Fetches a peer's entries and encodes them in each format that a damaged segment may have used."""
+"""Supplies the data for repairing a corrupt Raft log segment file: entries from another node,
+compressed and encrypted in each way that the damaged file may have used.
+"""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -10,13 +12,13 @@ from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
 
 FetchEntriesFunction = Callable[[int, int], Sequence[Entry]]
-"""A function that fetches entries lo to hi-1 from a peer, or a prefix of them. It raises
-KingbusErrors.
+"""A function that fetches the Raft log entries with the indexes lo to hi - 1 from another node. It
+may return only the first few of them, and raises KingbusError on failure.
 """
 
 COMMON_ZSTD_LEVELS = (0, 1, 3, 9)
-"""The zstd levels that a repair tries besides the configured level, because a segment does not
-record its level.
+"""The zstd levels that are tried, besides the configured level, to reproduce a corrupt Raft log
+record byte for byte. A segment file does not record which level was used.
 """
 
 
@@ -38,8 +40,9 @@ class RepairEntryProvider:
     def iter_possible_record_bodies(
         self, segment: Segment, entries: Sequence[Entry], nonce: bytes
     ) -> Iterator[tuple[bytes, int]]:
-        """Yield each (body, flags) with which these Raft log entries may have been stored in
-        `segment`, one for each zstd level that may have been used.
+        """Yield each way in which these Raft log entries may have been stored in the file
+        `segment`, as (bytes, encoding flags), one for each likely zstd level. A repair compares the
+        results with the surviving checksums.
 
         All results are encrypted with the same nonce, so at most one of them may be written to
         disk. Raises MissingEncryptionKeyError if the segment's key is missing.

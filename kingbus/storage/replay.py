@@ -1,8 +1,10 @@
-"""Reads records: scans a whole segment from its start, or reads a run of entries at a known offset.
+"""Reads the records of a Raft log segment file, either by scanning the whole file or by reading
+consecutive entries at a known offset.
 
-A scan accepts records as long as their checksums, their chain to the previous record, and the order
-of indexes and terms are valid. The scan stops at the end of the log or at damage. `examine_tail`
-distinguishes the two: if a later sync mark says that this offset had been durable, data was lost.
+A scan accepts records as long as their checksums, their link to the previous record, and the order
+of indexes and terms are valid. So it stops at the end of the log or at corruption. `examine_tail`
+tells the two apart: if a later record says that the file was synced beyond that offset, data was
+lost.
 """
 
 import struct
@@ -57,12 +59,12 @@ __all__ = [
 ]
 
 SCAN_READ_BYTES = 1 << 20
-"""The size of one read during a scan: large enough to be fast, and small compared with a node's
-memory.
+"""The size in bytes of each read while a Raft log segment file is scanned: large enough to be fast,
+and small compared with a node's memory.
 """
 ENTRY_READ_BYTES = 64 << 10
-"""Raft log entries are read from a segment file in chunks of this size, which equals the distance
-between two offsets in the segment's sparse index.
+"""Raft log entries are read from a segment file in chunks of this many bytes. The size matches the
+segment's index, which stores one entry offset for about every 64 KiB.
 """
 _ZEROS = bytes(SCAN_READ_BYTES + SYNC_MARK_RECORD_BYTES)
 
@@ -114,11 +116,15 @@ class SegmentScanner:
 
     @property
     def hard_state(self) -> HardState:
-        """The newest hard state that the scan has found so far."""
+        """The newest Raft term, vote and commit index that the scan of the segment file has found
+        so far.
+        """
         return HardState(*self._state)
 
     def run(self) -> "SegmentScanner":
-        """Scan the whole segment, and return this object."""
+        """Scan all records of the Raft log segment file, and return this scanner, whose attributes
+        then hold the results.
+        """
         for _ in self.steps():
             pass
         return self
@@ -255,8 +261,8 @@ class SegmentScanner:
     def _can_decode_entry(
         self, body: memoryview, flags: int, index: int, term: int, entry_type: int
     ) -> bool:
-        """Check that a compressed or encrypted entry can be decoded, as far as the known keys
-        allow.
+        """Return whether a compressed or encrypted Raft log entry can be decoded; if not, stop the
+        scan with the reason. An entry whose encryption key is unknown counts as valid.
         """
         key_id, cipher = self._header.key_id, None
         if flags & ~KNOWN_ENCODING_FLAGS or (flags & RECORD_FLAG_ENCRYPTED and not key_id):
@@ -302,8 +308,8 @@ class SegmentScanner:
 
     def _scan_control_record(self, kind: int, body: memoryview, offset: int) -> bool:
         try:
-            # Sync marks and hard states may accompany every entry, so no objects are created for
-            # them.
+            # Unpack sync mark and hard state records into plain tuples instead of objects, for
+            # speed: the Raft log may have one of each for every entry.
             if kind == SYNC_MARK_RECORD_KIND:
                 segment_id, position, synced = SYNC_MARK_STRUCT.unpack(body)
                 if position != offset or segment_id != self._header.segment_id:
@@ -349,8 +355,9 @@ class SegmentTail:
 
 
 def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) -> SegmentTail:
-    """Search the segment after `end` for sync marks and nonzero bytes, skipping preallocated
-    space.
+    """Examine the part of a Raft log segment file after `end`, where the valid records stop.
+    Returns how far nonzero bytes reach, and the highest offset that any record there reports as
+    synced. From these, the caller tells an interrupted write from corruption.
     """
     size = files.size(fd)
     synced = reach = 0
@@ -358,8 +365,8 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
     while position is not None and position < size:
         position = max(position, end)
         block = files.pread(fd, SCAN_READ_BYTES + SYNC_MARK_RECORD_BYTES, position)
-        # Test for an all-zero chunk first, because `rstrip` alone would take seconds for a whole
-        # segment.
+        # Compare the chunk with zeros first, because the preallocated rest of a segment file is all
+        # zeros, and `rstrip` would take seconds to get through it.
         is_empty = _ZEROS.startswith(block)
         if not is_empty:
             reach = position + len(block.rstrip(b"\0")) - end
@@ -371,8 +378,8 @@ def examine_tail(files: FileSystem, fd: int, header: SegmentHeader, end: int) ->
             at = block.find(header.segment_id, at + 1)
         if position + len(block) >= size:
             break
-        # Let consecutive chunks overlap, so that a sync mark that lies across their boundary is
-        # found.
+        # Advance by less than was read, so that consecutive chunks overlap and a sync mark record
+        # that straddles their boundary is still found.
         position = files.find_next_data_offset(fd, position + SCAN_READ_BYTES)
     return SegmentTail(synced_offset=synced, bytes=reach)
 
@@ -541,7 +548,9 @@ class EntryReader:
         term: int,
         entry_type: int,
     ) -> tuple[bytes, int]:
-        """Decrypt and decompress an entry's stored body, and return its data and checksum."""
+        """Decrypt and decompress a Raft log entry that was read from a segment file, and return its
+        original data and CRC32. Raises CorruptRecordError or MissingEncryptionKeyError.
+        """
         header, path, offset = place
         cipher = None
         if flags & RECORD_FLAG_ENCRYPTED:

@@ -1,11 +1,12 @@
-"""Checks RocksDB's own logs before RocksDB reads them.
+"""Checks RocksDB's MANIFEST and write-ahead log files for one kind of damage that would make
+RocksDB hang on opening.
 
-RocksDB 9.8 hangs when it opens a database in which one damaged byte of the MANIFEST or write-ahead
-log gives a record the kind used in recycled files: it reads that record again and again. kingbus
-does not recycle files, so a record of that kind is damage, and is reported. All other damage is
-left to RocksDB's own checksums. This module only walks over the headers of records: in blocks of 32
-KiB there are records of crc u32, length u16, kind u8 and their bytes, none across the end of a
-block ("Write Ahead Log File Format" in RocksDB's manual).
+If a damaged byte turns a record's type into one of the types for recycled log files, RocksDB 9.8
+reads that record again and again. kingbus never recycles log files, so such a type is reported as
+corruption. All other damage is left to RocksDB's checksums.
+
+Only record headers are read. The files consist of 32 KiB blocks, which hold records of crc (u32),
+length (u16), type (u8) and data; see "Write Ahead Log File Format" in RocksDB's manual.
 """
 
 import struct
@@ -22,7 +23,10 @@ _RECYCLED_RECORD_TYPES: Final = frozenset({5, 6, 7, 8, 11})
 
 
 def check_rocksdb_logs(directory: Path) -> None:
-    """Raise CorruptRecordError for a record at which RocksDB would hang. Blocks. Raises OSError."""
+    """Before RocksDB opens the database in `directory`, scan its MANIFEST and write-ahead log files
+    for a damaged record type that would make RocksDB hang. Raises CorruptRecordError if there is
+    one, and OSError. This call blocks.
+    """
     for path in (*directory.glob("MANIFEST-*"), *directory.glob("*.log")):
         with path.open("rb") as opened:
             begin = 0
@@ -42,7 +46,7 @@ def _check_log_block(path: Path, begin: int, block: bytes) -> None:
                 f"RocksDB's log file has a record of kind {kind}, which this database never writes",
             )
         if not kind:
-            # Stop at a record type of zero, which is either unwritten space or damage that
-            # RocksDB's checksum reveals.
+            # Stop checking this block of RocksDB's log at a record of type 0. That is either
+            # unwritten space, or damage that RocksDB's own checksum will detect.
             return
         at += _RECORD_HEADER_STRUCT.size + length

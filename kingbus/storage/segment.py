@@ -54,8 +54,9 @@ __all__ = [
 
 FORMAT_VERSION = 1
 ENCODED_SEGMENT_FORMAT_VERSION = 2
-"""The format version of segments that may contain compressed or encrypted entries. An older program
-must refuse them, so that it does not mistake the stored bytes for data.
+"""The format version of Raft log segment files that may contain compressed or encrypted entries.
+The separate version makes an older kingbus refuse such files instead of misreading their bytes as
+plain data.
 """
 PACKED_FORMAT_VERSION = 3
 """The format version of compacted (packed) Raft log segment files, which store their entries in
@@ -67,16 +68,18 @@ another node. In place of its own length, such a header stores the original head
 which the file's first record is linked.
 """
 PACKING_TEMP_FILE = "packing.segment"
-"""The name of the temporary file into which a Raft log segment is rewritten in compact (packed)
-form.
+"""The name of the temporary file into which a Raft log segment is compacted, before the file is
+renamed over the original.
 """
 PREALLOCATED_SEGMENT_FILE = "next.segment"
-"""The preallocated file that becomes the next segment."""
+"""The name of the empty, preallocated file that becomes the Raft log's next segment file when the
+current one is full.
+"""
 REPAIR_TEMP_FILE = "repair.segment"
 """The name of the temporary file into which a repair rewrites a damaged Raft log segment."""
 SYNC_MARK_FILE = "synced"
-"""The name of the file that records how much of the Raft log was durable when the log was last
-idle; see `Appender.note_idle`.
+"""The name of the small file that records up to which offset the Raft log was synced when it was
+last idle. After a crash, this helps to tell corruption from an interrupted write.
 """
 
 POINT_BYTES = 64 << 10
@@ -86,7 +89,9 @@ _MAGIC = b"KINGBSEG"
 _SEGMENT_HEADER_STRUCT = struct.Struct("<8sIIQQQQQQQ16s")
 _CRC_STRUCT = struct.Struct("<I")
 SEGMENT_HEADER_BYTES = _SEGMENT_HEADER_STRUCT.size + _CRC_STRUCT.size
-"""The length in bytes of a segment file's header in format version 1."""
+"""The length in bytes of a Raft log segment file's header, including its CRC, in format version 1.
+Later versions have longer headers.
+"""
 _KEY_ID_STRUCT = struct.Struct("<8s")
 _ENCODING_FLAG_STRUCT = struct.Struct("<?3x")
 _HEADER_BYTES = {
@@ -97,8 +102,8 @@ _HEADER_BYTES = {
 
 
 def segment_name(sequence: int, first_index: int) -> str:
-    """Return a segment's file name. The names sort in the order in which the segments were
-    created.
+    """Return the name of a Raft log segment file, built from its sequence number and its first
+    entry's index. Both are zero-padded, so that the names sort in order of creation.
     """
     return f"{sequence:010d}-{first_index:020d}.segment"
 
@@ -116,17 +121,17 @@ def parse_segment_sequence(name: str) -> int | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SegmentHeader:
-    """The header at the start of a segment file.
+    """The header at the start of a Raft log segment file, which identifies the file and links it to
+    the previous segment.
 
-    `previous_sequence` identifies the segment with the entry before `first_index`, and is 0 if the
-    log starts here. `previous_term` is the term of that entry, and `previous_end` the offset at
-    which that segment's records end. With `transforms`, the segment may contain compressed or
-    encrypted entries. `key_id` is the hexadecimal id of the cluster key that encrypts them, or
-    empty. A `packed` segment consists of blocks; the next segment's `previous_end` then still gives
-    its size before packing.
+    `previous_sequence` is the number of the segment with the entry before `first_index`, or 0 if
+    the log starts here. `previous_term` is that entry's term, and `previous_end` the offset at
+    which that segment's records ended before any compaction. With `transforms`, entries may be
+    compressed or encrypted; `key_id` is the hexadecimal id of the encryption key, or empty.
+    `packed` marks a compacted segment, which stores its entries in blocks.
 
-    A segment that was copied from another member gets a new header and keeps its records.
-    `chain_start` is then the checksum of the original header, to which the first record is chained.
+    A segment that was copied from another node gets a new header but keeps its records.
+    `chain_start` is then the original header's checksum, to which the first record refers.
     """
 
     sequence: int
@@ -144,18 +149,24 @@ class SegmentHeader:
 
     @property
     def version(self) -> int:
-        """The lowest format version that can describe the segment."""
+        """The format version to write into this Raft log segment file's header: 1 for plain
+        entries, 2 if entries may be compressed or encrypted, and 3 for a compacted file.
+        """
         if self.packed:
             return PACKED_FORMAT_VERSION
         return ENCODED_SEGMENT_FORMAT_VERSION if self.transforms else FORMAT_VERSION
 
     @property
     def size(self) -> int:
-        """The length of the header, after which the first record begins."""
+        """The length in bytes of this Raft log segment file's header, which is also the offset of
+        the file's first record.
+        """
         return _HEADER_BYTES[self.version]
 
     def pack(self) -> tuple[bytes, int]:
-        """Encode the header, and return it with the checksum that starts the chain of records."""
+        """Encode this header of a Raft log segment file. Returns the bytes, and the checksum that
+        the file's first record must carry as its link to the header.
+        """
         start = self.chain_start
         fixed = _SEGMENT_HEADER_STRUCT.pack(
             _MAGIC,
@@ -179,15 +190,18 @@ class SegmentHeader:
 
     @property
     def crc(self) -> int:
-        """The checksum that the segment's first record has in its `previous` field."""
+        """The checksum by which a Raft log segment file's first record is linked to this header.
+        Each record stores the checksum of whatever precedes it.
+        """
         return self.pack()[1]
 
 
 def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
-    """Read and verify the header of a segment file.
+    """Read and verify the header of a Raft log segment file.
 
-    The header is synced before the file gets its name, so an invalid header is never a torn write
-    and raises CorruptRecordError. A later format version raises NewerFormatError.
+    Raises CorruptRecordError if the header is invalid; an interrupted write cannot be the cause,
+    because the header is synced before the file gets its name. Raises NewerFormatError if a newer
+    kingbus version wrote the file.
     """
     data = files.pread(fd, _HEADER_BYTES[PACKED_FORMAT_VERSION], 0)
     if len(data) < SEGMENT_HEADER_BYTES or data[:8] != _MAGIC:
@@ -252,7 +266,10 @@ def read_header(files: FileSystem, fd: int, path: Path) -> SegmentHeader:
 
 
 def try_correct_header(files: FileSystem, fd: int) -> bytes | None:
-    """Try to correct one damaged byte in a segment's header. Returns the valid header, or None."""
+    """Try to fix a Raft log segment file's header in which one byte is damaged, by testing every
+    single-byte change against the header's CRC. Returns the corrected header without writing it, or
+    None.
+    """
     for size in set(_HEADER_BYTES.values()):
         found = files.pread(fd, size, 0).ljust(size)
         for at, value in product(range(size), range(256)):
@@ -303,15 +320,17 @@ class SegmentIndex:
     def __init__(self, first_index: int) -> None:
         self.first_index = first_index
         self.last_index = first_index - 1
-        # No entry has the term -1, so the first entry is always recorded as the start of a term.
+        # Start with the impossible Raft term -1, so that the first entry added always counts as the
+        # beginning of a new term.
         self.last_term = -1
         self.cut: int | None = None
         self.points = array("Q")
         self.offsets = array("Q")
         self.term_starts = array("Q")
         self.terms = array("Q")
-        # Start with a negative offset, so that the first entry's offset is always recorded in the
-        # index.
+        # Only about one entry per 64 KiB gets its file offset indexed. Pretend that the last
+        # indexed entry lies that far before the file's start, so that the first entry is always
+        # indexed.
         self._last_point_offset = -POINT_BYTES
         self._since_point = 0
 
@@ -365,10 +384,13 @@ class SegmentIndex:
         self.last_index = index
 
     def add_block(self, first: int, count: int, term: int, offset: int) -> None:
-        """Index the BLOCK record at `offset`, which holds the next `count` entries."""
+        """Add a block of a compacted Raft log segment to this offset index. The block lies at the
+        file offset `offset`, and holds `count` entries of one `term`, starting with the log index
+        `first`.
+        """
         assert first == self.last_index + 1, (first, self.last_index)
-        # Force the sparse index to record this block's offset, because every block must be found
-        # directly.
+        # Make `add` record this block's file offset. `add` normally indexes only every 128th entry,
+        # but readers need the offset of every block.
         self._since_point = INDEX_POINT_SPACING_ENTRIES
         self.add(first, term, offset)
         self.last_index += count - 1
@@ -423,8 +445,10 @@ class SegmentIndex:
         return self.terms[at]
 
     def locate(self, index: int) -> EntryRunLocation:
-        """Look up in the sparse index the file offset and range of the consecutive entries that
-        include Raft log entry `index`.
+        """Find where to start reading the segment file in order to reach Raft log entry `index`.
+
+        Only some entries have their offsets indexed, so the result describes the nearest indexed
+        entry at or before `index`, and the range of entries that follow it.
         """
         assert self.first_index <= index <= self.last_index, (index, self.last_index)
         at = bisect_right(self.points, index) - 1
@@ -439,7 +463,9 @@ class SegmentIndex:
         return EntryRunLocation(first=first, offset=offset, stop=stop, is_single_large_entry=large)
 
     def encode(self) -> bytes:
-        """Encode the index as the body of an INDEX record."""
+        """Encode this index of Raft log entry offsets and terms as the body of the INDEX record at
+        the end of a closed segment file.
+        """
         counts = _INDEX_COUNTS_STRUCT.pack(
             self.first_index, self.last_index, len(self.points), len(self.term_starts)
         )
@@ -448,7 +474,9 @@ class SegmentIndex:
 
     @classmethod
     def decode(cls, body: bytes) -> "SegmentIndex":
-        """Decode the body of an INDEX record. Raises ValueError if its length is wrong."""
+        """Decode the index of Raft log entry offsets and terms from the INDEX record at the end of
+        a closed segment file. Raises ValueError if `body` has the wrong length.
+        """
         if len(body) < _INDEX_COUNTS_STRUCT.size:
             raise ValueError("too short")
         first_index, last_index, points, terms = _INDEX_COUNTS_STRUCT.unpack_from(body)
@@ -508,12 +536,14 @@ class Segment:
 
     @property
     def first_index(self) -> int:
-        """The lowest index that this segment can contain."""
+        """The Raft log index at which this segment file's entries begin."""
         return self.header.first_index
 
     @property
     def sequence(self) -> int:
-        """The segment's sequence number, which gives the order in which segments were created."""
+        """The Raft log segment file's sequence number, which is higher for each newly created
+        file.
+        """
         return self.header.sequence
 
 
@@ -534,8 +564,9 @@ _TRAILER_MAGIC = b"KINGBIDX"
 
 
 def pack_footer(index: SegmentIndex, offset: int, previous: int) -> bytes:
-    """Encode the footer of a segment whose records end at `offset`: its INDEX record and the
-    trailer.
+    """Encode the footer that closes a Raft log segment file whose records end at `offset`: the
+    index of entry offsets, and a fixed-size trailer that points to that index. `previous` is the
+    last record's CRC.
     """
     record, _ = pack_record(RecordKind.INDEX, index.encode(), previous)
     place = offset.to_bytes(8, "little")
@@ -543,8 +574,8 @@ def pack_footer(index: SegmentIndex, offset: int, previous: int) -> bytes:
 
 
 def read_footer(files: FileSystem, fd: int) -> tuple[SegmentIndex, int] | None:
-    """Read a closed segment's index and the end offset of its records, or return None if the footer
-    is invalid.
+    """Read the footer of a closed Raft log segment file, and return the index of entry offsets and
+    the offset at which the file's records end. Returns None if the footer is missing or damaged.
     """
     size = files.size(fd)
     if size < SEGMENT_HEADER_BYTES + HEADER_BYTES + _TRAILER_STRUCT.size:

@@ -1,18 +1,15 @@
-"""The content of snapshots, and the completion of an interrupted installation at start.
+"""Encodes Raft snapshots, finishes a snapshot installation that a crash interrupted, and rebuilds a
+lost RocksDB database.
 
-    mark       the database says, durably, which snapshot is being installed
-    log        a new segment, which begins with the log's start and the hard state, replaces all
-               others as soon as it has its name; they are removed after that
-    state      one synced batch replaces the old state by the new one and removes the mark
+A running node (see `node.Node`) stops its readers and installs a snapshot in three steps. First, a
+synced marker in RocksDB records the snapshot. Second, a new segment file with Raft's hard state
+replaces the whole Raft log. Third, one synced RocksDB write stores the new state and removes the
+marker. After a crash the log is therefore either the old or the new one, and no vote is forgotten;
+`finish_interrupted_snapshot` takes the remaining steps.
 
-A running node takes these steps itself (see `node.Node`), after it has stopped its readers.
-Wherever a crash occurs, the log is complete: it is the old one or the new one, with its hard state,
-so no vote is forgotten. `finish_interrupted_snapshot` takes the remaining steps.
-
-Before a log is cut, a snapshot of its new start is stored next to it: with that and the log, a lost
-database can be rebuilt. After a crash before the cut, the stored snapshot may be later than the
-log's start. It is earlier only if the disk was full; then it cannot be used. An installed snapshot
-is stored as well, before its mark is removed.
+Before the log is purged, and during an installation, a snapshot of the log's new start is saved in
+the file `log-start`. With that file and the log, a lost database can be rebuilt. After a crash the
+file may be ahead of the log's start. It is behind only if the disk was full, and is then unusable.
 """
 
 from contextlib import suppress
@@ -52,21 +49,25 @@ _CRC_BYTES = 4
 
 
 class UnreadableSnapshotError(StorageError):
-    """This version of kingbus cannot decode a snapshot. Nothing was changed."""
+    """Raised if a Raft snapshot is malformed, or has a format version that this kingbus version
+    does not know. The node's data is left unchanged.
+    """
 
     hint = "run the version of the leader, or a later one"
 
 
 def pack_snapshot(members: Members, state: bytes) -> bytes:
-    """Encode a snapshot's data from the current membership and the relay state at the snapshot's
-    index.
+    """Encode the payload of a Raft snapshot from the current cluster membership and the serialized
+    replicated state as of the snapshot's log index.
     """
     data = SnapshotData(version=SNAPSHOT_VERSION, members=members, state=state)
     return data.SerializeToString()
 
 
 def unpack_snapshot(snapshot: Snapshot) -> tuple[Members, bytes]:
-    """Decode the data of a snapshot. Raises UnreadableSnapshotError."""
+    """Decode a Raft snapshot's payload into the cluster membership and the serialized replicated
+    state. Raises UnreadableSnapshotError if the payload is malformed or has an unknown version.
+    """
     data = SnapshotData()
     try:
         data.ParseFromString(snapshot.data)
@@ -104,8 +105,8 @@ def finish_interrupted_snapshot(
         log.write(write)
         log.publish(write)
     record = RelayState.FromString(state)
-    # Carry on if the disk is full. The only consequence is that the database cannot be rebuilt from
-    # the log until the next purge.
+    # Ignore a full disk when saving the snapshot to the `log-start` file. That file is needed only
+    # to rebuild a lost RocksDB database, and the next purge writes it again.
     with suppress(DiskFullError):
         write_start_file(directory, snapshot)
     database.finish_snapshot_install(snapshot, state=record, members=members)
@@ -130,9 +131,11 @@ def _read_log_start(directory: DataDirectory) -> Snapshot | None:
 
 
 def read_start_file(data_dir: Path, identity: NodeIdentity | None) -> bytes:
-    """Read the `log-start` file, with its cluster id updated if a new cluster was forced since.
+    """Return the content of the `log-start` file, a Raft snapshot of the state just before the
+    log's first entry, or b"" if the file is missing or damaged.
 
-    Returns empty bytes if the file is missing or damaged. This call blocks.
+    If `--force-new-cluster` has changed the cluster id since the file was written, the result has
+    the new id. This call blocks.
     """
     try:
         data = (data_dir / LOG_START_FILE).read_bytes()
@@ -143,22 +146,27 @@ def read_start_file(data_dir: Path, identity: NodeIdentity | None) -> bytes:
     if identity is not None and identity.former_ids:
         members, state = unpack_snapshot(snapshot)
         if members.cluster_id in identity.former_ids:
-            # Update the stored cluster id, because `--force-new-cluster` was used after the file
-            # was written.
+            # The snapshot still has the cluster id from before `--force-new-cluster`, so put in the
+            # current id.
             members.cluster_id = identity.cluster_id
             return _encode_log_start_file(replace(snapshot, data=pack_snapshot(members, state)))
     return data
 
 
 def decode_start_file(data: bytes) -> Snapshot | None:
-    """Decode the content of a `log-start` file, or return None if its checksum is wrong."""
+    """Decode the Raft snapshot in the content of a `log-start` file, which holds the state just
+    before the log's first entry. Returns None if `data` is empty or its checksum is wrong.
+    """
     if not data or crc32(data[_CRC_BYTES:]) != int.from_bytes(data[:_CRC_BYTES], "little"):
         return None
     return snapshot_from_pb(raft_pb2.Snapshot.FromString(data[_CRC_BYTES:]))
 
 
 def can_rebuild_database(directory: DataDirectory) -> bool:
-    """Return whether the database can be rebuilt from the log and the `log-start` file. Blocks."""
+    """Return whether a lost or corrupt RocksDB database can be rebuilt from this node's own files.
+    That needs the Raft log and, if the log has been purged, a matching snapshot in the file
+    `log-start`. This call blocks.
+    """
     if not directory.log_path.is_dir():
         return False
     found, identity = find_log(LocalFileSystem(), directory.log_path), directory.identity
@@ -176,9 +184,11 @@ def can_rebuild_database(directory: DataDirectory) -> bool:
 
 
 def rebuild_database(directory: DataDirectory, database: StateStore, log: LogStore) -> None:
-    """Initialize an empty database from the `log-start` file, if the log has been purged.
+    """If the RocksDB database is empty and the Raft log's oldest entries have been purged, load the
+    snapshot from the file `log-start` into the database. Applying the remaining log then completes
+    the rebuild.
 
-    If the log was never purged, applying it rebuilds the database by itself. This call blocks.
+    A log that was never purged needs no snapshot. This call blocks.
     """
     if database.applied() or log.first_index() == 1:
         return

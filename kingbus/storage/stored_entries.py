@@ -1,9 +1,9 @@
-"""Locates and reads the entries in a log's segments.
+"""Locates and reads Raft log entries in the log's segment files.
 
-This module keeps the list of segments, their cached indexes, the newest entries, and the record of
-verified entries. The writer changes the list under a lock, which is never held during file I/O. All
-methods are thread-safe unless they say otherwise. This module must not depend on how a log is
-opened or written; `log.py` does that.
+This module keeps the list of segment files, their cached offset indexes, a cache of the newest
+entries, and the set of entries whose checksums are verified. The log's writer changes the list
+under a lock, which is never held during file I/O. All methods are thread-safe unless they say
+otherwise. Opening and writing the log belongs to `log.py`.
 """
 
 import errno
@@ -39,8 +39,8 @@ from kingbus.storage.stored_entry import EntryFileLocation
 from kingbus.storage.tails import Int64Array, read_payloads_from_file
 
 CACHED_SEGMENT_INDEXES_MAX = 64
-"""The maximum number of closed segments whose index is cached. Each index takes about 64 KiB for a
-segment of 256 MiB.
+"""The maximum number of closed Raft log segment files whose index of entry offsets is kept in
+memory. The index of a 256 MiB segment takes about 64 KiB.
 """
 ENTRY_RUN_READ_BYTES_MAX = 1 << 20
 
@@ -65,11 +65,13 @@ class RaftLogReader:
         self._cache = EntryCache(cache_bytes)
         self._checked = VerifiedEntryRanges()
         self._blocks = BlockReader(files)
-        self._naming = Lock()  # This lock is held while a segment's file is replaced or removed.
+        # Held while a Raft log segment file is replaced, deleted or opened by name, so that these
+        # operations cannot interleave.
+        self._naming = Lock()
         self.damages = DamagedSegmentTracker(lambda: self._segments)
         self.saved_bytes: Mapping[int, int] = {}
-        """The bytes saved by rewriting each segment file in compact (packed) form, keyed by the
-        segment's first Raft log index.
+        """The disk space in bytes that compaction has saved in each Raft log segment file, keyed by
+        the segment's first log index.
         """
 
     def first_index(self) -> int:
@@ -79,10 +81,12 @@ class RaftLogReader:
         return self._last_index
 
     def term(self, index: int) -> int:
-        """Return the term of an entry, or of the entry just before the log's first entry.
+        """Return the Raft term of log entry `index`, which may also be the entry just before the
+        log's first entry. Raises CompactedError for an earlier index, and UnavailableError beyond
+        the log's end.
 
-        This call reads from disk only in the rare case that the term changes within a closed
-        segment whose index is not cached.
+        The disk is read only if the term changes within a segment file whose offset index is not
+        cached.
         """
         with self._lock:
             if index == self._log_start.index:
@@ -96,15 +100,19 @@ class RaftLogReader:
             if at + 1 < len(self._segments):
                 last_term = self._segments[at + 1].header.previous_term
                 if segment.header.previous_term == last_term:
-                    return last_term  # The whole segment has one term.
+                    # The Raft term is the same just before this segment file and at its end, so
+                    # every entry in the file has that term.
+                    return last_term
             if segment.index is not None:
                 return segment.index.term(index)
         return self._index_of(segment).term(index)
 
     def segment_sizes(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
-        """Return the first index and the size of each segment, oldest first.
+        """Return two tuples with one item per Raft log segment file, oldest first: the files' first
+        log indexes, and their sizes in bytes.
 
-        The size of the active segment counts only the bytes written so far.
+        The size of the newest file counts only the bytes written so far, not its preallocated
+        space.
         """
         with self._lock:
             sizes = [segment.file_bytes for segment in self._segments[:-1]]
@@ -112,11 +120,15 @@ class RaftLogReader:
 
     @property
     def log_start(self) -> LogStart:
-        """The index and term of the entry just before the log's first entry."""
+        """The point at which the stored Raft log begins: the index and term of the last purged
+        entry, or 0 if nothing was purged.
+        """
         return self._log_start
 
     def closed_segments(self) -> list[tuple[Segment, int]]:
-        """Return all segments but the last, oldest first, each with the first index after it."""
+        """Return the Raft log's segment files that are no longer written to, oldest first, each
+        paired with the log index at which the next file begins.
+        """
         with self._lock:
             return list(zip(self._segments, self._starts[1:], strict=False))
 
@@ -140,8 +152,8 @@ class RaftLogReader:
 
     @property
     def corruption_message(self) -> str:
-        """A description of the oldest damage that is neither repaired nor purged, or "" if there is
-        none.
+        """The error message and repair status of the first corrupt Raft log segment file that was
+        found and is not yet repaired or purged, or "" if there is none.
         """
         for each in self.damages.all():
             if each.text:
@@ -149,17 +161,19 @@ class RaftLogReader:
         return ""
 
     def request_segment_check(self, path: Path) -> None:
-        """Ask the repair task to check the segment with this file name. This call never blocks."""
+        """Ask the background repair task to check the Raft log segment file with the same name as
+        `path` for corruption. This call never blocks.
+        """
         for segment in self._segments:
             if segment.path.name == path.name:
                 self.damages.record_damage(segment)
 
     def check_headers_and_footers(self, lo: int = 0, hi: int = NO_LIMIT) -> None:
-        """Check the headers and footers on disk of the segments that begin at an index from `lo` to
-        `hi` - 1.
+        """Verify on disk the header and footer of each Raft log segment file that begins at a log
+        index from `lo` to `hi` - 1, and report any damaged file for repair.
 
-        Readers use cached copies, so otherwise only the next start would notice such damage. This
-        call blocks.
+        Readers use cached copies of both, so such damage would otherwise go unnoticed until the
+        next start. This call blocks.
         """
         segments, first = self._segments, self.first_index()
         for segment in (each for each in segments if lo <= max(first, each.first_index) < hi):
@@ -169,15 +183,17 @@ class RaftLogReader:
                 suppress(StorageError, CompactedError),
                 self._borrow_descriptor(segment, former) as fd,
             ):
-                # Look up the file by name, which fails if the file was deleted while this process
-                # kept it open.
+                # Stat the segment file by its path, to detect a file that was deleted from the
+                # directory. Reading through an already open descriptor would still succeed.
                 self._files.file_bytes(segment.path)
                 has_end = segment is segments[-1] or read_footer(self._files, fd)
                 if not has_end or self._files.pread(fd, len(header), 0) != header:
                     self.damages.record_damage(segment)
 
     def forget_verified_entries(self) -> None:
-        """Require every entry to be verified again before it is sent directly from its file."""
+        """Forget which Raft log entries have had their checksums verified, so that each entry is
+        read and verified again before it may be sent to a replica with `sendfile`.
+        """
         with self._lock:
             self._checked.clear()
 
@@ -185,10 +201,11 @@ class RaftLogReader:
     def open_segment_for_repair(
         self, segment: Segment
     ) -> Iterator[tuple[int, Segment, SegmentHeader]]:
-        """Open a closed segment for writing, and yield its descriptor, a copy of its state and the
-        next header.
+        """Open a damaged Raft log segment file for writing, creating the file if it is missing.
+        Yields the descriptor, a copy of the `Segment` object, and the next segment's header.
 
-        A missing file is created. This call blocks. Raises CompactedError or OSError.
+        This call blocks. Raises CompactedError if the segment was purged or is the newest one, and
+        OSError.
         """
         with self._naming:
             after = dict(pairwise(self._segments)).get(segment)
@@ -203,14 +220,14 @@ class RaftLogReader:
             self._files.close(fd)
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
-        """Return entries `lo` to `hi` - 1, up to `max_size`, from the cache if possible and else
-        from disk.
+        """Return the Raft log entries with the indexes `lo` to `hi` - 1, cut off at a total of
+        `max_size` bytes. They come from the memory cache if possible, and otherwise from disk.
         """
         cached = self.cached(lo, hi, max_size)
         if cached is not None:
             return cached
-        # Remember a failed read of damaged data, because the Raft state machine repeats the read at
-        # every commit.
+        # If this read has already hit corruption, fail again without touching the disk. Raft
+        # retries the same read at every commit until the damage is repaired.
         with self.damages.fail_fast_if_damaged(lo):
             return self.read_until_damage(lo, hi, max_size)
 
@@ -227,8 +244,8 @@ class RaftLogReader:
         return reader.entries
 
     def cached(self, lo: int, hi: int, max_size: int) -> list[Entry] | None:
-        """Return entries like `entries`, or None if they are not all cached. Call this only on the
-        event loop.
+        """Return the Raft log entries `lo` to `hi` - 1, up to `max_size` bytes, from the memory
+        cache, or None unless all of them are cached. Call this only on the event loop.
         """
         self._check_range(lo, hi)
         if lo >= hi:
@@ -236,20 +253,21 @@ class RaftLogReader:
         return self._cache.get(lo, hi, max_size)
 
     def read(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:
-        """Read entries `lo` to `hi` - 1 from disk, up to `max_bytes` of `entry_size` but at least
-        one entry.
+        """Read the Raft log entries `lo` to `hi` - 1 from disk, decrypted and decompressed. The
+        result is cut off at `max_bytes`, but has at least one entry.
 
-        This call blocks and is thread-safe. The data is decrypted and decompressed. Raises
-        CompactedError and UnavailableError like `entries`, CorruptRecordError if the data is
-        damaged, and StorageError if the operating system cannot read it.
+        This call blocks and is thread-safe. Raises CompactedError if entry `lo` is purged,
+        UnavailableError if the range goes past the log's end, CorruptRecordError if the data is
+        damaged, and StorageError for other read errors.
         """
         return self._read(lo, hi, max_bytes).entries
 
     def read_until_next_index_point(self, lo: int, hi: int) -> list[Entry]:
-        """Read Raft log entries like `read`, but stop at the next offset that the segment's sparse
-        index records.
+        """Read Raft log entries from `lo` like `read`, but stop before the next entry whose file
+        offset is listed in the segment's sparse index.
 
-        The next call can then begin there without skipping over records.
+        A caller that reads a whole segment this way always starts at a known offset, and never has
+        to skip over records.
         """
         run = self._locate_entry_run(self._segment_at(lo)[0], lo)[2]
         return self.read(lo, min(hi, run.stop), ENTRY_RUN_READ_BYTES_MAX)
@@ -321,7 +339,8 @@ class RaftLogReader:
                     tails := block.join_entry_payloads(indexes[first:stop], lengths[first:stop])
                 ) is None:
                     return None
-                # Copy small results, because a view would keep its whole block in memory.
+                # If the payloads are a small part of the decoded block of Raft log entries, copy
+                # them, because a memoryview would keep the whole block in memory.
                 parts.append(tails if 4 * len(tails) > block.data_bytes else bytes(tails))
             first = stop
         return parts
@@ -360,8 +379,9 @@ class RaftLogReader:
                 header = segment.header
             index = self._index_of(segment)
             with self._lock:
-                # Use the index only if the header is unchanged. Otherwise the segment file has just
-                # been rewritten, so try again.
+                # A new header object means that compaction or repair replaced the segment file
+                # while its offset index was being loaded. The offsets may then be stale, so loop
+                # and load them again.
                 if segment.header is header:
                     if at > index.last_index:
                         raise UnavailableError
@@ -406,11 +426,12 @@ class RaftLogReader:
     def replace_segment(
         self, segment: Segment, new: Path, *, header: SegmentHeader, index: SegmentIndex, stop: int
     ) -> bool:
-        """Rename the durable file `new` over a closed segment whose entries end before `stop`.
+        """Replace a Raft log segment file with its compacted or repaired version, by renaming the
+        synced file `new` over it. `stop` is the log index at which the next segment begins.
 
         Returns False if the log no longer has that segment with these entries. Readers that hold
         offsets into the old file keep reading the old file. This call blocks and raises OSError.
-        The caller syncs the directory.
+        The caller must sync the directory.
         """
         size = self._files.file_bytes(new)
         with self._naming:
@@ -458,7 +479,9 @@ class RaftLogReader:
                 self._cache_segment_index(segment)
 
     def _segment_at(self, index: int) -> tuple[Segment, int]:
-        """Return the segment that contains an entry, and the first index after that segment."""
+        """Return the segment file that contains Raft log entry `index`, and the first log index
+        after that file. Raises CompactedError or UnavailableError if the entry is not in the log.
+        """
         with self._lock:
             if index <= self._log_start.index:
                 raise CompactedError
@@ -500,8 +523,9 @@ class RaftLogReader:
             raise damage from None
 
     def _index_of(self, segment: Segment) -> SegmentIndex:
-        """Return a segment's index, from the cache, from its footer, or by a full scan if the
-        footer is damaged.
+        """Return the index from Raft log entries to file offsets for a segment file. The index
+        comes from the memory cache, else from the file's footer, else (if the footer is damaged)
+        from a scan of the whole file.
         """
         index = segment.index
         if index is not None:
@@ -512,7 +536,8 @@ class RaftLogReader:
         with self._lock:
             if segment not in self._segments:
                 raise CompactedError
-            # The next segment's header records where this closed segment ends.
+            # Get the next segment file's header, which records where this segment's records must
+            # end, to check the offset index against it.
             after = self._segments[self._segments.index(segment) + 1].header
             header, former = segment.header, segment.replaced_file_handle
         with (
@@ -530,8 +555,9 @@ class RaftLogReader:
                 found = replay.index, replay.end
                 self.damages.record_damage(segment)
         with self._lock:
-            # Cache the index only if the header is unchanged, because otherwise the segment file
-            # has been rewritten meanwhile.
+            # Cache the loaded offset index only if the segment still has the same header object.
+            # Otherwise compaction or repair has replaced the file meanwhile, and the offsets are
+            # stale.
             if segment.header is header:
                 segment.index, segment.rebuilt = found[0], rebuilt
                 segment.end = after.previous_end
@@ -543,7 +569,9 @@ class RaftLogReader:
         self._loaded.move_to_end(segment.sequence)
         if len(self._loaded) > CACHED_SEGMENT_INDEXES_MAX:
             for sequence, old in self._loaded.items():
-                if not old.rebuilt:  # A rebuilt index took a full scan, so keep it.
+                # Do not evict an offset index that had to be rebuilt by scanning the whole segment
+                # file, because loading it again would be slow.
+                if not old.rebuilt:
                     old.index = None
                     del self._loaded[sequence]
                     break

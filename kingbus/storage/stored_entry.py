@@ -49,13 +49,13 @@ class EntryFileLocation:
 
     @contextmanager
     def opened(self, *, may_block: bool = True) -> Iterator[tuple[int, int, int]]:
-        """Open the segment, and yield its descriptor with the offset and length of the entry's
-        data.
+        """Open the segment file that holds this Raft log entry, and yield (descriptor, offset,
+        length) of the entry's data, ready for `sendfile`.
 
-        This method is thread-safe, and a removed segment stays readable while it is open. Raises
-        FileNotFoundError if the segment was removed, BlockingIOError if the call would block and
-        `may_block` is false, other OSErrors, and CorruptRecordError if the entry is not at its
-        expected location.
+        This method is thread-safe, and the file stays readable in the `with` block even if it is
+        purged. Raises FileNotFoundError if the file is already gone, BlockingIOError if disk access
+        is needed and `may_block` is false, other OSErrors, and CorruptRecordError if the entry is
+        not at its expected location.
         """
         with self.descriptors.borrow_descriptor(self.path, may_open=may_block) as named:
             fd = self.replaced_file_handle.choose_descriptor(named)

@@ -1,8 +1,8 @@
-"""Changes several files of a data directory in one crash-safe step.
+"""Applies several renames, writes and removals in a data directory as one crash-safe step.
 
-The list of changes is made durable first. Each change can be repeated, and the next process that
-opens the directory performs the list if it still exists. This module must not depend on what the
-files contain.
+The list of changes is synced to a file first. Each change can safely be repeated, so after a crash
+the next process that opens the directory carries out the whole list again. This module must not
+depend on what the files contain.
 """
 
 import json
@@ -21,8 +21,8 @@ from kingbus.storage.layout import PENDING_OPERATIONS_FILE
 
 
 class AtomicFileChanges:
-    """Collects file changes below `root` for one crash-safe step: first moves, then writes, then
-    removals.
+    """Collects changes to files under the directory `root`, which `apply_changes` then carries out
+    so that a crash cannot leave them half done. Renames run first, then writes, then removals.
     """
 
     def __init__(self, root: Path) -> None:
@@ -32,24 +32,30 @@ class AtomicFileChanges:
         self._removals: list[str] = []
 
     def move(self, source: Path, target: Path) -> None:
-        """Schedule renaming `source`, whose content must be durable, over `target`."""
+        """Add a rename of `source` to `target`, replacing any existing target, to the changes that
+        `apply_changes` carries out. The content of `source` must already be synced.
+        """
         self._moves.append((self._name(source), self._name(target)))
 
     def write(self, path: Path, offset: int, data: bytes, *, is_end: bool = False) -> None:
-        """Schedule overwriting part of a file. With `is_end`, the file is truncated after the
-        data.
+        """Add a write of `data` at `offset` in the file `path` to the changes that `apply_changes`
+        carries out. With `is_end`, the file is truncated after the data.
         """
         self._writes.append((self._name(path), offset, data.hex(), is_end))
 
     def remove(self, path: Path) -> None:
-        """Schedule removing a file or directory."""
+        """Add the removal of a file or directory to the changes that `apply_changes` carries
+        out.
+        """
         self._removals.append(self._name(path))
 
     def _name(self, path: Path) -> str:
         return str(path.relative_to(self._root))
 
     def apply_changes(self, files: FileSystem) -> None:
-        """Make all changes durably. Raises OSError. Blocks."""
+        """Carry out the collected renames, writes and removals, after first syncing their list to a
+        file so that a restart can finish them. This call blocks, and raises OSError.
+        """
         root = self._root
         _sync_parents(files, [root / source for source, _ in self._moves])
         changes = json.dumps([self._moves, self._writes, self._removals])

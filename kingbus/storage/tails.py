@@ -17,8 +17,8 @@ from kingbus.storage.files import FileSystem
 Int64Array = npt.NDArray[np.int64]
 
 MERGED_READ_GAP_BYTES_MAX: Final = 32 << 10
-"""The payloads (tails) of two Raft log entries are fetched in one read if they are at most this far
-apart, because reading the gap costs no more than another read.
+"""The payloads of two Raft log entries are fetched with one read if at most this many bytes lie
+between them in the file. Reading those extra bytes costs no more than a second system call.
 """
 TARGET_READ_BYTES: Final = 512 << 10
 """The payloads of small Raft log entries are read from disk in chunks of about this size. A chunk
@@ -29,8 +29,11 @@ this small stays in the CPU cache while the payloads are copied out of it.
 def read_payloads_from_file(
     files: FileSystem, fd: int, ends: Int64Array, lengths: Int64Array
 ) -> Iterator[bytes]:
-    """Read the `lengths` bytes before each offset in `ends`, and yield them concatenated per read.
-    Blocks.
+    """Read many small byte ranges of a file with few system calls. Range i has `lengths[i]` bytes
+    and ends at the offset `ends[i]`.
+
+    Nearby ranges are fetched in one read, and each read yields its ranges concatenated. This call
+    blocks.
     """
     starts = ends - lengths
     gaps = starts[1:] - ends[:-1]

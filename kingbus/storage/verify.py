@@ -1,8 +1,10 @@
-"""Reads the complete log of a stopped node and checks that it is intact, without changing it.
+"""Checks a stopped node's whole Raft log for corruption, without changing it, for `kingbus storage
+verify`.
 
-The check covers the records' checksums and their chain, the order of indexes and terms, the index
-of each closed segment, and that no segment is missing. Compressed data is decompressed. Encrypted
-data is decrypted if its key is given; otherwise only its checksum is checked.
+The check covers each record's checksums and its link to the previous record, the order of indexes
+and terms, each closed segment file's offset index, and that no segment file is missing. Compressed
+data is decompressed. Encrypted data is decrypted if its key is given; otherwise only its checksum
+is checked.
 """
 
 from collections.abc import Iterator
@@ -27,12 +29,11 @@ __all__ = ["VerifyProgress", "verify_log"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyProgress:
-    """One progress report of `verify_log`.
+    """One progress report while a stopped node's Raft log is checked for corruption.
 
     `problem` is the first damage found, after which there are no more reports. `tail_bytes`, in the
-    last report, counts the bytes that a crash left after the log's end; they are harmless, and
-    opening the log removes them. `unopened` counts the entries that are encrypted with a key that
-    was not given.
+    last report, counts the harmless bytes that an interrupted write left after the log's end.
+    `unopened` counts the entries that could not be decrypted because their key was not given.
     """
 
     path: Path
@@ -48,10 +49,11 @@ class VerifyProgress:
 def verify_log(
     directory: Path, *, files: FileSystem | None = None, keys: Keyring | None = None
 ) -> Iterator[VerifyProgress]:
-    """Check every record of a log directory, and report after every MiB. Blocks.
+    """Check every record of the Raft log in `directory` for corruption, and yield a progress report
+    after each MiB. This call blocks.
 
-    Stops after the first problem, which is in the last report. Raises DirectoryInUseError if a node
-    has the log open, and StorageError if there is no log.
+    The check stops at the first problem, which is in the last report. Raises DirectoryInUseError if
+    a node has the log open, and StorageError if there is no log.
     """
     files = files or LocalFileSystem()
     try:

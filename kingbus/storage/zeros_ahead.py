@@ -1,11 +1,12 @@
-"""Writes zeros ahead of the end of the log, so that most syncs do not wait for the journal.
+"""Speeds up syncs of the Raft log by writing zeros ahead of the log's end, so that most syncs need
+not wait for the file system's journal.
 
-ext4 and XFS mark the blocks of a preallocated segment as unwritten. The first write to such a block
-changes that mark, so its sync must also commit the file system's journal. Zeros change the marks of
-many blocks in one commit, and the records that follow only overwrite data.
+ext4 and XFS mark preallocated blocks as unwritten. The first write to such a block changes that
+mark, so its sync must also commit the journal. Writing zeros changes the marks of many blocks in
+one commit, and later log records only overwrite data.
 
-Preallocated space already reads as zeros. So no reader, and no start after a crash, can tell
-whether the zeros were written, wholly or in part, and the format of a segment is unchanged.
+Preallocated space reads as zeros anyway, so neither readers nor crash recovery can tell whether the
+zeros were written, and the file format is unchanged.
 """
 
 import sys
@@ -57,8 +58,8 @@ class SegmentZeroFiller:
         self.begin_segment()
 
     def begin_segment(self) -> None:
-        """Reset the zero-filled range, because the Raft log has started a new segment file that has
-        no zeros yet.
+        """Start over for a new Raft log segment file, which has not been pre-filled with zeros yet,
+        so that the next write triggers the filling.
         """
         self.due_after = 0 if self._is_enabled else sys.maxsize
 
@@ -77,7 +78,8 @@ class SegmentZeroFiller:
             self._small_writes_to_skip -= 1
             return
         self.due_after = end + -end % self._stretch_bytes
-        # The file is shorter than a segment if the disk was full when the log was opened.
+        # Do not write zeros beyond the end of the file. The file can be shorter than the segment
+        # size if the disk was too full to preallocate it.
         length = max(0, min(self.due_after, self._files.size(fd)) - end)
         self._files.cache_in_small_pages(fd, end, length)
         try:

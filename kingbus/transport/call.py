@@ -35,7 +35,8 @@ from kingbus.transport.hello import Lane, Refusal
 # The size limit for a request between nodes equals that of the admin API, because nodes forward
 # admin requests to each other.
 BODY_BYTES_MAX = 1 << 20
-# This timeout is generous, because connecting takes milliseconds in a cluster's network.
+# The timeout for opening a connection to another kingbus node. It is generous, because connecting
+# takes milliseconds within a cluster's network.
 DIAL_SECONDS_MAX = 2.0
 
 
@@ -51,8 +52,8 @@ class CallReply:
 
 
 def stranger_hello() -> peer_pb2.Hello:
-    """Build the opening message (hello) of a peer connection, for a node that belongs to no cluster
-    yet.
+    """Build the handshake message with which a node that has not joined a cluster yet opens a
+    connection for RPC requests. The message has no cluster id and no member id.
     """
     return peer_pb2.Hello(protocol=PROTOCOL, lane=Lane.CALL.value, version=__version__)
 
@@ -111,10 +112,11 @@ async def call_url(
 async def greet(
     connection: Connection, hello: peer_pb2.Hello, timeout_seconds: float
 ) -> peer_pb2.HelloReply:
-    """Send the opening message (hello) of a peer connection, and return the reply.
+    """Perform the handshake on a new connection to another kingbus node: send `hello`, which
+    identifies this node, and return the other node's reply.
 
-    Raises HelloRefusedError if the peer refuses the connection, or if its certificate is not that
-    of the intended member.
+    Raises HelloRefusedError if the other node refuses the connection, or if its TLS certificate is
+    not that of the intended cluster member.
     """
     await connection.send([encode_frame(FrameType.HELLO, hello)], stall_seconds=timeout_seconds)
     with trio.fail_after(timeout_seconds):
@@ -140,7 +142,9 @@ async def greet(
 async def ask(
     connection: Connection, method: str, body: bytes, timeout_seconds: float
 ) -> CallReply:
-    """Send one request on a peer connection whose handshake is complete, and return the reply."""
+    """Send one RPC request for `method` over an established connection to another kingbus node, and
+    return the reply. A `body` above 1 MiB is not sent, and gives a reply with status 413.
+    """
     if len(body) > BODY_BYTES_MAX:
         return CallReply(
             status=413,
@@ -159,7 +163,10 @@ async def ask(
 
 
 async def receive_one(connection: Connection, buffer: FrameBuffer) -> Frame:
-    """Receive the next frame. Raises ConnectionEndedError, or FrameError if several arrive."""
+    """Receive exactly one protocol frame, such as a handshake message or an RPC reply, from another
+    kingbus node. Raises ConnectionEndedError if the node closes the connection first, and
+    FrameError if the frame is invalid or more data follows.
+    """
     while True:
         count = await connection.receive_into(buffer.space())
         if count == 0 and buffer.pending_bytes:

@@ -32,7 +32,8 @@ refused.
 _FRAME_HEADER_STRUCT = struct.Struct("<IBI")
 _LENGTH_AND_TYPE_STRUCT = struct.Struct("<IB")
 _LENGTH_STRUCT = struct.Struct("<I")
-# A message begins with the frame's header, followed by the length of its protobuf header.
+# The fixed prefix of a frame that carries a Raft message: body length, frame type, CRC32, and the
+# length of the message's protobuf header.
 _MESSAGE_PREFIX_STRUCT = struct.Struct("<IBII")
 _CHECKSUMMED_PREFIX_STRUCT = struct.Struct("<IBI")
 FRAME_HEADER_BYTES = _FRAME_HEADER_STRUCT.size
@@ -46,8 +47,9 @@ APPEND_BYTES_MAX = ENTRY_BYTES_MAX + (1 << 20)
 maximum size with its header, or about 1 MiB of smaller entries.
 """
 URGENT_BYTES_MAX = 1 << 20
-"""The largest frame on the peer connection that carries votes, heartbeats and responses. These are
-far below a kilobyte, so the limit only restricts a faulty peer.
+"""The maximum size of a frame on the node-to-node connection for Raft votes, heartbeats and
+responses. Real frames there are far below a kilobyte, so the limit only guards against a faulty
+node.
 """
 CALL_BYTES_MAX = (1 << 20) + 4096
 """The maximum size of a frame with a request or reply between nodes: a body of 1 MiB, as the admin
@@ -56,15 +58,17 @@ API allows, plus room for the method name and status.
 HELLO_BYTES_MAX = 16 << 10
 PROBE_BYTES_MAX = 256
 
-# The receive buffer starts at this size, which holds several small frames. It grows for a larger
-# frame.
+# The initial size of the buffer that receives data from another node. It holds many small protocol
+# frames, and grows when a larger frame arrives.
 _INITIAL_BUFFER_BYTES = 256 << 10
-# A receive buffer that grew beyond this size for one huge frame is released afterwards.
+# If a connection's receive buffer has grown beyond this size for one huge message, it is shrunk
+# back to its initial size afterwards.
 _RETAINED_BUFFER_BYTES_MAX = 4 << 20
-# When less space than this is left at the end of the receive buffer, its data is moved to the
-# front.
+# When fewer bytes than this are free at the end of a connection's receive buffer, the unprocessed
+# data is moved to the buffer's start to make room.
 _FREE_BUFFER_BYTES_MIN = 64 << 10
-# Buffers below this size are joined before sending, which is cheaper than sending each one.
+# Outgoing byte buffers smaller than this are concatenated before `sendmsg`, because copying them is
+# cheaper than passing each one to the kernel separately.
 _JOINED_BUFFER_BYTES_MAX = 4 << 10
 
 Buffer = bytes | bytearray | memoryview
@@ -72,7 +76,9 @@ P = TypeVar("P", bound=ProtobufMessage)
 
 
 class FrameType(IntEnum):
-    """What a frame contains."""
+    """The type byte of a frame in the protocol between kingbus nodes: a handshake (HELLO), a Raft
+    message, a liveness probe, an RPC request (CALL), or a reply to one of these.
+    """
 
     HELLO = 1
     HELLO_REPLY = 2
@@ -99,8 +105,8 @@ _FAST_PATH_MESSAGE_TYPES = {
 _ENTRY_TYPES = {kind.value: kind for kind in EntryType}
 
 HELLO_LIMITS = {FrameType.HELLO: HELLO_BYTES_MAX, FrameType.HELLO_REPLY: HELLO_BYTES_MAX}
-"""The frame types, with their largest sizes, that a peer may send before its opening message
-(hello) is accepted.
+"""The frame types that another node may send during the connection handshake, each with its maximum
+size in bytes.
 """
 URGENT_LIMITS = {
     FrameType.MESSAGE: URGENT_BYTES_MAX,
@@ -113,17 +119,20 @@ CALL_LIMITS = {FrameType.CALL: CALL_BYTES_MAX, FrameType.CALL_REPLY: CALL_BYTES_
 
 @dataclass(frozen=True, slots=True)
 class Frame:
-    """A received frame. `body` lies in the receive buffer: use it before receiving more."""
+    """One protocol frame received from another kingbus node. `body` is a view into the receive
+    buffer, and becomes invalid when more data is received.
+    """
 
     type: FrameType
     body: memoryview
 
 
 class FrameBuffer:
-    """Turns received bytes into frames: receive into `space()`, take frames from `received()`.
+    """Splits the byte stream from another kingbus node into protocol frames. Receive into the
+    memory that `space()` returns, then call `received()` to get the complete frames.
 
-    `limits` gives the largest body of each accepted type. Anything else raises FrameError as soon
-    as its first bytes have arrived.
+    `limits` maps each allowed frame type to its maximum body size. Any other frame raises
+    FrameError as soon as its first bytes have arrived.
     """
 
     def __init__(self, limits: dict[FrameType, int]) -> None:
@@ -132,17 +141,21 @@ class FrameBuffer:
         self._is_huge = False
         self._start = 0
         self._end = 0
-        # This many bytes of the frame at `_start` must arrive before parsing can continue.
+        # The number of bytes, counted from `_start`, that the receive buffer must hold before the
+        # next frame can be parsed: first the header's size, then the whole frame's size.
         self._needed = FRAME_HEADER_BYTES
 
     @property
     def pending_bytes(self) -> int:
-        """The number of received bytes that belong to an incomplete frame."""
+        """The number of bytes in the receive buffer that belong to a protocol frame which has not
+        completely arrived yet.
+        """
         return self._end - self._start
 
     def space(self) -> memoryview:
-        """Return the non-empty space to receive into next. Earlier frames' bodies become
-        invalid.
+        """Return the free part of the receive buffer, never empty, to pass to the socket's
+        `recv_into`. This may move the buffer's content, which invalidates the bodies of frames
+        returned earlier.
         """
         pending = self._end - self._start
         if not pending and not self._is_huge:
@@ -160,8 +173,8 @@ class FrameBuffer:
         return memoryview(self._data)[self._end :]
 
     def received(self, count: int) -> list[Frame]:
-        """Account for `count` received bytes, and return the frames they complete. Raises
-        FrameError.
+        """Tell the buffer that `count` bytes were received into the memory from `space()`, and
+        return all protocol frames that are now complete. Raises FrameError for an invalid frame.
         """
         assert 0 < count <= len(self._data) - self._end, (count, self._end, len(self._data))
         self._end += count
@@ -202,7 +215,8 @@ class FrameBuffer:
         return Frame(kind, body)
 
     def _check_partial_header_type(self, pending: int) -> None:
-        # A client of another protocol may send less than a header and wait: refuse it immediately.
+        # Check the frame type before the whole header has arrived, because a client that speaks
+        # another protocol may send a few bytes and then wait for an answer forever.
         if pending > 4 and self._data[self._start + 4] not in _FRAME_TYPES_BY_NUMBER:
             number = self._data[self._start + 4]
             raise FrameError(
@@ -221,7 +235,10 @@ class FrameBuffer:
 
 
 def frame_checksum(kind: FrameType, body: Buffer) -> int:
-    """Compute a frame's CRC32. Raises FrameError for a message that is shorter than its header."""
+    """Compute the CRC32 of a frame sent between nodes, over its length, type and body. For a Raft
+    message, the log entries' data is left out, because each entry has its own checksum. Raises
+    FrameError if a Raft message's body is too short.
+    """
     length = len(body)
     checksum = crc32(_LENGTH_AND_TYPE_STRUCT.pack(length, kind))
     if kind is not FrameType.MESSAGE:
@@ -235,14 +252,18 @@ def frame_checksum(kind: FrameType, body: Buffer) -> int:
 
 
 def encode_frame(kind: FrameType, message: ProtobufMessage) -> bytes:
-    """Encode a protobuf message as a frame."""
+    """Encode a protobuf handshake, probe or RPC message as a frame (length, type, CRC32 and body)
+    for sending to another node. Raft messages use `encode_message` instead.
+    """
     assert kind is not FrameType.MESSAGE
     body = message.SerializeToString()
     return _FRAME_HEADER_STRUCT.pack(len(body), kind, frame_checksum(kind, body)) + body
 
 
 def parse_body(into: P, body: Buffer) -> P:
-    """Parse a frame's body into the protobuf message `into`, and return it. Raises FrameError."""
+    """Parse the body of a frame from another node into the protobuf message `into`, and return that
+    message. Raises FrameError if the body is not valid protobuf.
+    """
     try:
         into.ParseFromString(bytes(body))
     except ProtobufDecodeError:
@@ -254,12 +275,14 @@ def parse_body(into: P, body: Buffer) -> P:
 
 
 def encode_message(message: Message) -> list[Buffer]:
-    """Encode a Raft message as a frame, in a list of buffers, without copying entry data."""
+    """Encode a Raft message for sending to another node. Returns a list of buffers, the frame's
+    header followed by each log entry's data, so that the entries are not copied.
+    """
     header = raft_pb2.Message()
     header.type, header.to, header.sender = message.type, message.to, message.from_
     header.term, header.index = message.term, message.index
-    # Set fields only if they have values, because setting a protobuf field is much slower than this
-    # test.
+    # Set the optional protobuf fields only if they are nonzero, because assigning a protobuf field
+    # is much slower than the `if`.
     if message.log_term or message.commit:
         header.log_term, header.commit = message.log_term, message.commit
     if message.vote or message.reject or message.reject_hint:
@@ -293,10 +316,11 @@ def encode_message(message: Message) -> list[Buffer]:
 
 
 def decode_message(body: memoryview) -> Message:
-    """Decode the Raft message in a frame's body. Its entries are copied and keep their checksums.
+    """Decode a Raft message from the body of a frame that another node has sent. The log entries'
+    data is copied out of the receive buffer.
 
-    Raises FrameError for an unknown or local message type, inconsistent lengths, entries out of
-    order, and an entry whose data does not match its checksum.
+    Raises FrameError for a message type that nodes never send, inconsistent lengths, entries out of
+    order, or an entry with a wrong checksum.
     """
     head_end = _LENGTH_STRUCT.size + _LENGTH_STRUCT.unpack_from(body)[0]
     if head_end > body.nbytes:
@@ -314,7 +338,8 @@ def decode_message(body: memoryview) -> Message:
     if kind in LOCAL_MESSAGES or kind is MessageType.FORGET_LEADER:
         raise FrameError(f"{kind} never comes from a peer")
     if header.entries and kind is not MessageType.APP:
-        # Refuse entries in any message but an append, because kingbus never forwards proposals.
+        # Only a Raft append message may carry log entries. Forwarded proposals would too, but
+        # kingbus followers never forward proposals to the leader.
         raise FrameError(f"{kind} with entries")
     return Message(
         type=kind,
@@ -358,8 +383,8 @@ def decode_steady(frame: bytes) -> Message | None:
         return None
     kind, index, data = _FAST_PATH_MESSAGE_TYPES[header.type], header.index, frame[head_end:]
     entries: list[Entry] = []
-    # Iterate over a slice, which is faster because it avoids the exception that ends protobuf's
-    # iteration.
+    # `[:]` copies the repeated protobuf field into a list. Iterating over the field itself is
+    # slower, because it ends by raising an exception.
     for described in header.entries[:]:
         if (
             entries
@@ -421,7 +446,9 @@ def _decode_entries(header: raft_pb2.Message, payload: memoryview) -> list[Entry
 
 
 def gather(buffers: Iterable[Buffer]) -> list[Buffer]:
-    """Join small neighbouring buffers, leaving large buffers uncopied, to send fewer buffers."""
+    """Concatenate runs of small adjacent buffers, so that `sendmsg` gets fewer buffers. Large
+    buffers are passed through without being copied.
+    """
     gathered: list[Buffer] = []
     small: bytearray | None = None
     for buffer in buffers:
@@ -437,7 +464,9 @@ def gather(buffers: Iterable[Buffer]) -> list[Buffer]:
 
 
 def drop_sent(buffers: Sequence[Buffer], count: int) -> list[Buffer]:
-    """Return what remains of the buffers after their first `count` bytes."""
+    """Return the data that is still to be sent after a socket has accepted the first `count` bytes
+    of `buffers`. Nothing is copied.
+    """
     for number, buffer in enumerate(buffers):
         if count < len(buffer):
             return [memoryview(buffer)[count:], *buffers[number + 1 :]]

@@ -1,9 +1,10 @@
-"""One connection to a peer, which receives and sends buffers without copying them.
+"""Opens and wraps TCP or TLS connections between kingbus nodes, and sends and receives data on them
+without copying it.
 
-Plain sockets use recv_into and sendmsg, and TLS needs equally few calls (tls.py). SO_SNDBUF is not
-set: that would limit the buffer to net.core.wmem_max, usually about 200 KiB, while the kernel's own
-tuning reaches 4 MiB. Other trio streams work as well, for programs that connect in another way
-(`Dial`). This module must not depend on what the bytes mean.
+Plain sockets use recv_into and sendmsg; for TLS, see tls.py. SO_SNDBUF is deliberately not set:
+that would cap the buffer at net.core.wmem_max, usually about 200 KiB, while the kernel's own tuning
+reaches 4 MiB. Any other trio stream works as well (see `Dial`). This module must not depend on what
+the bytes mean.
 """
 
 import os
@@ -27,7 +28,8 @@ from kingbus.transport.errors import (
 )
 from kingbus.transport.tls import CLUSTER_NAME, TlsStream
 
-# This many buffers are passed to one `sendmsg`, which is within Linux's limit of 1024.
+# The maximum number of buffers that are passed to one `sendmsg` call, safely below Linux's limit of
+# 1024.
 IOV_MAX = 512
 
 HANDSHAKE_SECONDS_MAX = 5.0
@@ -39,11 +41,15 @@ LINK_ERRORS = (
     trio.TooSlowError,
     TransportError,
 )
-"""Errors that end one connection and affect nothing else."""
+"""The exceptions that only mean that one connection to another node has failed. Callers catch them
+and drop that connection, instead of letting the node crash.
+"""
 
 
 class Connection:
-    """A connected stream; one task may send while another receives."""
+    """A TCP or TLS connection to another kingbus node. One task may send while another task
+    receives.
+    """
 
     def __init__(
         self,
@@ -65,12 +71,14 @@ class Connection:
 
     @property
     def is_encrypted(self) -> bool:
-        """Whether the connection is encrypted."""
+        """Whether this connection to another node uses TLS."""
         return isinstance(self._stream, TlsStream)
 
     @property
     def certificate(self) -> bytes:
-        """The certificate that the other side has proved to own (DER), or empty."""
+        """The other node's TLS certificate in DER form, if it was verified during the handshake;
+        otherwise empty.
+        """
         return self._stream.certificate if isinstance(self._stream, TlsStream) else b""
 
     @property
@@ -81,7 +89,9 @@ class Connection:
         return self._stream.shown if isinstance(self._stream, TlsStream) else b""
 
     async def receive_into(self, space: memoryview) -> int:
-        """Receive at least one byte; 0 at the end of the stream."""
+        """Wait for data from the other node, write it into `space`, and return the number of bytes.
+        Returns 0 if the other node has closed the connection.
+        """
         if self.tls is not None:
             return await self.tls.receive_into(space)
         if isinstance(self._stream, trio.SocketStream):
@@ -110,10 +120,11 @@ class Connection:
             rest = drop_sent(rest, sent)
 
     def send_now(self, data: bytes) -> int:
-        """Send as much as the socket accepts without waiting, and return the number of bytes sent.
+        """Send as much of `data` to the other node as the socket accepts without waiting, and
+        return the number of bytes sent.
 
-        Pass the remaining bytes to `send` before anything else. If the connection is broken, `send`
-        then raises the error.
+        The caller must pass any remaining bytes to `send` before sending anything else. A broken
+        connection gives 0 here, and `send` then raises the error.
         """
         try:
             if self.tls is not None:
@@ -133,7 +144,7 @@ class Connection:
         return len(buffers[0])
 
     async def aclose(self) -> None:
-        """Close immediately."""
+        """Close the connection at once, without waiting for unsent data or a TLS shutdown."""
         await trio.aclose_forcefully(self._stream)
 
 
@@ -149,7 +160,9 @@ def name_of(stream: trio.abc.Stream) -> str:
 
 
 class Dial(Protocol):
-    """Connects to a peer URL. Raises PeerUnreachableError, which names the URL and the reason."""
+    """The interface of a function that opens a connection to another kingbus node at its peer URL.
+    The function raises PeerUnreachableError with the URL and the reason if that fails.
+    """
 
     async def __call__(
         self,
@@ -167,11 +180,12 @@ async def dial(
     ssl_context: ssl.SSLContext | None = None,
     names_host: bool = False,
 ) -> Connection:
-    """Connect to a peer URL over TCP. Implements `Dial`.
+    """Open a TCP connection to the kingbus node at the peer URL `url`. Raises PeerUnreachableError
+    if that fails.
 
-    With `ssl_context` the connection uses TLS, whatever the URL's scheme. With `names_host`, the
-    URL's host is sent as the server name, so that a member with a certificate for that host
-    presents it.
+    With `ssl_context`, the connection uses TLS, whatever the URL's scheme. With `names_host`, the
+    URL's host is sent as the TLS server name (SNI), so that the node presents its certificate for
+    that host, if it has one, instead of its cluster certificate.
     """
     address = PeerAddress.parse(url)
     if address.scheme == "https" and ssl_context is None:
@@ -218,17 +232,22 @@ def _innermost_error(error: BaseException) -> BaseException:
 def _describe_connect_error(error: BaseException) -> str:
     inner = _innermost_error(error)
     text = getattr(inner, "strerror", None) or str(inner) or type(inner).__name__
-    # Remove trio's prefix with the address, because the caller's message already names the address.
+    # Strip trio's prefix "Error connecting to (host, port): ", because the caller's message already
+    # names the address.
     return text.rpartition("): ")[2] if text.startswith("Error connecting to") else text
 
 
 async def accept_tls(stream: trio.SocketStream, ssl_context: ssl.SSLContext) -> Connection:
-    """Perform the server's side of a TLS handshake. Raises TlsError and OSError."""
+    """Perform the server side of the TLS handshake on a connection that another node has opened,
+    and return the encrypted connection. Raises TlsError and OSError.
+    """
     return Connection(await TlsStream.handshake(stream, ssl_context))
 
 
 async def open_listener(host: str, port: int) -> trio.SocketListener:
-    """Listen on one address. Raises AddressInUseError and TransportError."""
+    """Open the TCP socket on which this node accepts connections from other nodes. Raises
+    AddressInUseError if the port is taken, and TransportError for other failures.
+    """
     try:
         listeners = await sockets.open_listeners(Address(host=host, port=port))
     except sockets.AddressInUseError as error:

@@ -1,18 +1,22 @@
-"""The errors of connections between two members."""
+"""Defines the errors that can occur on the network connections between kingbus nodes."""
 
 from kingbus.errors import KingbusError
 
 
 class TransportError(KingbusError):
-    """Base class of the transport's errors."""
+    """The base class of all errors on the network connections between kingbus nodes."""
 
 
 class FrameError(TransportError):
-    """Received bytes that are not a valid frame, or a frame with invalid content."""
+    """Raised if another node sends data that violates the protocol between nodes, such as an
+    unknown frame type, a wrong checksum or a malformed message.
+    """
 
 
 class ConnectionEndedError(TransportError):
-    """The other side closed the connection between two frames, which is allowed."""
+    """Raised if the other node closes the connection cleanly, not in the middle of a message. This
+    is not a protocol violation.
+    """
 
 
 class HelloRefusedError(TransportError):
@@ -40,10 +44,10 @@ class PeerUnreachableError(TransportError):
 
 
 class TlsError(PeerUnreachableError):
-    """A TLS handshake or connection that failed, and why.
+    """Raised if the TLS handshake or the encrypted connection with another node fails.
 
-    `is_silent`: the other side closed without sending any TLS, probably because it does not support
-    it.
+    `is_silent` is true if the other side closed the connection without sending any TLS data,
+    probably because it does not use TLS.
     """
 
     def __init__(self, message: str, *, is_silent: bool = False) -> None:
@@ -52,7 +56,9 @@ class TlsError(PeerUnreachableError):
 
 
 class CallRefusedError(TransportError):
-    """The handler of a peer's request raises this error to reply with a status other than 200."""
+    """Raised by the handler of an RPC request from another node, to answer with the HTTP-like error
+    `status` and `message`.
+    """
 
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
@@ -60,6 +66,8 @@ class CallRefusedError(TransportError):
 
 
 class AddressInUseError(TransportError):
-    """Another process listens on this address already."""
+    """Raised if the node cannot listen for other nodes, because another process already uses the
+    address and port.
+    """
 
     hint = "Stop the other process, or choose another address."

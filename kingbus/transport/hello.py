@@ -16,7 +16,9 @@ from kingbus.membership.member import normalize_url
 from kingbus.pb import peer_pb2
 from kingbus.transport.codec import PROTOCOL
 
-PEER_URLS_MAX = 16  # This limit is far above the number of addresses that a machine has.
+# At most this many of the addresses that another node lists in its handshake are considered. The
+# limit is far above the number of addresses that a machine has.
+PEER_URLS_MAX = 16
 
 
 class Lane(Enum):
@@ -25,12 +27,16 @@ class Lane(Enum):
     """
 
     URGENT = "urgent"
-    """The peer connection for votes, heartbeats and responses, none of which takes long to send."""
+    """The connection between two nodes for Raft votes, heartbeats and responses. These messages are
+    small, and must not wait behind large log entries.
+    """
     APPEND = "append"
-    """The peer connection for Raft entries and snapshots, which must arrive in order."""
+    """The connection between two nodes for Raft log entries and snapshots, which must arrive in
+    order.
+    """
     CALL = "call"
-    """A peer connection for requests with a reply. Only members may send several requests on one
-    connection.
+    """A connection between two nodes for RPC requests and their replies. A cluster member may send
+    many requests on one connection; any other caller only one.
     """
 
 
@@ -69,12 +75,16 @@ class Verdict:
 
     @property
     def accepted(self) -> bool:
-        """Whether the peer's opening message was accepted, so that the connection stays open."""
+        """Whether this node accepts the other node's handshake, and so keeps the connection
+        open.
+        """
         return not self.code
 
     @property
     def takes_calls(self) -> bool:
-        """Whether the peer may send further requests on this connection after its first one."""
+        """Whether the connecting node may reuse this connection for more than one RPC request,
+        which only cluster members may.
+        """
         return self.lane is Lane.CALL and self.is_member
 
     def reply(self) -> peer_pb2.HelloReply:

@@ -1,8 +1,9 @@
-"""Keeps connections open after a call, for the next call to the same member.
+"""Pools the connections for RPC requests to other cluster nodes, so that later requests can reuse
+them.
 
-Members call each other every second, and a TLS handshake costs more than such a call. Only calls
-that may be repeated use a kept connection, because a closed connection may be noticed only after
-the call was sent. This module must not depend on how a connection is opened.
+Nodes send each other requests every second, and a TLS handshake costs more than such a request.
+Only requests that are safe to repeat use a pooled connection, because a closed connection may be
+noticed only after the request was sent. This module must not depend on how a connection is opened.
 """
 
 from collections.abc import Callable
@@ -18,15 +19,17 @@ from kingbus.transport.connection import LINK_ERRORS, Connection
 from kingbus.transport.errors import PeerUnreachableError
 
 IDLE_SECONDS_MAX: Final = 15.0
-"""An unused connection is closed after this time. Even idle members call every few seconds."""
+"""A pooled connection to another node is closed after this many seconds without use. That is rare,
+because even idle nodes send each other a request every few seconds.
+"""
 ANSWERING_SECONDS_MAX: Final = 60.0
 """How long a node keeps a peer's connection open while waiting for the next request. This is longer
 than the caller's `IDLE_SECONDS_MAX`, so that the connection is rarely closed just as a request is
 being sent.
 """
 CONNECTIONS_MAX: Final = 16
-"""The most idle connections that are kept to one member. A bulk copy of that member's files uses
-this many at once.
+"""The maximum number of idle pooled connections to one other node. Copying that node's data files
+uses this many connections in parallel.
 """
 
 
@@ -54,9 +57,11 @@ class KeptConnections:
         return sum(map(len, self._kept.values()))
 
     def keep_for(self, member_id: int) -> Callable[[Connection], bool]:
-        """Return a function that keeps a newly opened connection to a member for later calls.
+        """Return a callback that adds an open connection to the node `member_id` to the pool, for
+        reuse by later RPC requests.
 
-        That function returns False if the connection is not kept, and the caller then closes it.
+        The callback returns False if the pool does not take the connection, and the caller must
+        then close it.
         """
         return partial(self._add_to_pool, member_id, self._renewals)
 
@@ -73,9 +78,11 @@ class KeptConnections:
     async def call(
         self, member_id: int, method: str, body: bytes, timeout_seconds: float
     ) -> CallReply | None:
-        """Call a member over a kept connection. Return None if there is none that still works.
+        """Send an RPC request to the node `member_id` over a pooled connection, and return the
+        reply. Returns None if the pool has no connection to that node or the connection turns out
+        to be broken.
 
-        Raises PeerUnreachableError if no answer comes in time.
+        Raises PeerUnreachableError if no reply arrives in time.
         """
         if member_id not in self._kept:
             return None

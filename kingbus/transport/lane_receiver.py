@@ -58,7 +58,8 @@ class LaneReceiver:
         self._link = link
         self._peers = peers
         self._buffer = FrameBuffer(APPEND_LIMITS if lane is Lane.APPEND else URGENT_LIMITS)
-        # This counts the bytes that `_read_tls_record` has left undecoded in the buffer.
+        # The number of bytes that the fast path `_read_tls_record` could not decode as a single
+        # Raft message, and has left in the receive buffer for the general decoder.
         self._undecoded = 0
         self._clock = trio.lowlevel.current_clock().current_time
         self._silence = link.timings.read
@@ -66,9 +67,11 @@ class LaneReceiver:
         self._scope = trio.CancelScope(deadline=self._deadline)
 
     async def run(self) -> None:
-        """Deliver messages until the connection ends.
+        """Read Raft messages from the other node and pass them to this node's Raft layer, until the
+        connection is closed.
 
-        Raises FrameError, and TooSlowError if the peer is silent.
+        Raises FrameError if the data is invalid, and trio.TooSlowError if nothing arrives within
+        the read timeout.
         """
         tls, buffer = self._connection.tls, self._buffer
         with self._scope:

@@ -1,6 +1,7 @@
-"""Answers the calls of peers, and checks who may use each method.
+"""Dispatches RPC requests from other kingbus nodes to their handlers, and checks that the caller
+may use the requested method.
 
-This module must not depend on how a call arrives.
+This module must not depend on how a request arrives.
 """
 
 from collections.abc import Awaitable, Callable
@@ -15,13 +16,14 @@ from kingbus.transport.connection import Connection
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.hello import Verdict
 
-# This timeout is a little longer than the longest wait of an admin API request.
+# The time limit for handling one RPC request from another node. It is a little longer than the
+# longest wait of an admin API request, because nodes forward such requests to each other.
 CALL_SECONDS_MAX = 60.0
 _log = get_logger("transport")
 
 CallHandler = Callable[[int, bytes], Awaitable[bytes]]
-"""A call's handler. It takes the caller's member id (0 for a non-member) and the request's body,
-and returns the reply's body.
+"""A function that handles one RPC request from another node. It takes the caller's member id (0 if
+the caller is not a cluster member) and the request's body, and returns the reply's body.
 """
 NewcomerCheck = Callable[[int, bytes], Awaitable[None]]
 """A function that vets a request from a newly added cluster member that has no certificate yet. It
@@ -67,8 +69,9 @@ class Methods:
     async def answer(
         self, call: peer_pb2.Call, sender: int, verdict: Verdict, connection: Connection
     ) -> peer_pb2.CallReply:
-        """Check the caller's access, run the handler and return the reply. Errors become
-        statuses.
+        """Answer one RPC request from another node: check that the caller may use the method, run
+        its handler, and return the reply. A failure is not raised, but returned as an HTTP-like
+        status such as 403, 404 or 500.
         """
         method = self._methods.get(call.method)
         if method is None:
@@ -105,7 +108,8 @@ async def _run_call_handler(
     except trio.TooSlowError:
         return peer_pb2.CallReply(status=503, message=f"{call.method}: timed out")
     except Exception:  # noqa: BLE001  # whatever a handler does wrong
-        # Answer with status 500, so that a bug in a handler fails only this request.
+        # Log any unexpected exception and reply with status 500, so that a bug in an RPC handler
+        # fails only this request and does not crash the node.
         _log.exception("call failed", method=call.method, caller=f"{caller:x}")
         return peer_pb2.CallReply(status=500, message=f"{call.method}: internal error")
     if len(body) > BODY_BYTES_MAX:

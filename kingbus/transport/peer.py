@@ -43,10 +43,12 @@ from kingbus.transport.queues import (
 )
 
 SEND_BYTES = 4 << 20
-"""The most bytes of messages that are encoded and passed to the kernel at once."""
+"""The maximum total size of the queued Raft messages that are encoded and sent to another node in
+one batch.
+"""
 SEND_NOW_BYTES = 68 << 10
-"""A Raft message up to this size is written to an idle connection directly, without waking the
-sending task.
+"""A Raft message of up to this many bytes is written to the socket right away if nothing else is
+being sent, which saves queueing the message and waking the sending task.
 """
 REDIAL_SECONDS = 0.01
 """The longest pause before reconnecting to a peer after a long-lived connection has ended. The
@@ -54,8 +56,8 @@ pause is short so that a refused attempt quickly shows that the peer's process h
 zero, because the kernel needs a moment to close the dead process's listening socket.
 """
 RECONNECT_SECONDS = 0.5
-"""How long a disconnected peer counts as reconnecting. This is enough to open a connection with TLS
-across a continent.
+"""For this many seconds after a connection to another node has ended, that node is reported as
+reconnecting. That is enough to open a new TLS connection across a continent.
 """
 CLOCK_DIFFERENCE_WARNED_SECONDS = 1.0
 COMPLAINTS_REMEMBERED_MAX = 64
@@ -80,7 +82,9 @@ class Timings:
 
 
 class TransportEvents(Protocol):
-    """The callbacks by which the transport reports to its node. No method may block or raise."""
+    """The callbacks through which the network layer passes received Raft messages and delivery
+    failures to the local node. Except for `wait_room`, no method may block, and none may raise.
+    """
 
     def receive(self, messages: Sequence[Message]) -> None:
         """Handle Raft messages from another node. Messages that used the same connection arrive in
@@ -101,36 +105,52 @@ class TransportEvents(Protocol):
         ...
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
-        """Report whether a snapshot was sent. Even with `ok`, the snapshot may not have arrived."""
+        """Tell Raft whether a snapshot could be sent to the node `member_id`. Even with `ok`, there
+        is no guarantee that the snapshot arrived.
+        """
         ...
 
     def removed_by_peer(self, member_id: int) -> None:
-        """Report that the peer `member_id` says that this member was removed from the cluster."""
+        """Handle the news, from the node `member_id` refusing a connection, that this node has been
+        removed from the cluster.
+        """
         ...
 
 
 class SilentEvents:
-    """Ignores all events: a placeholder, and a base class for hosts that need only some of them."""
+    """A `TransportEvents` implementation that ignores all Raft messages and reports from the
+    network layer. It is used until the Raft node exists, and as a base class for overriding single
+    callbacks.
+    """
 
     def receive(self, messages: Sequence[Message]) -> None:
         """Discard the Raft messages that a peer has sent."""
 
     async def wait_room(self) -> None:
-        """Return at once, because messages are discarded and so never wait for space."""
+        """Return at once. This implementation discards incoming Raft messages, so it never needs
+        the network layer to pause reading.
+        """
 
     def report_unreachable(self, member_id: int) -> None:
         """Ignore the report that a member is unreachable."""
 
     def report_snapshot(self, member_id: int, *, ok: bool) -> None:
-        """Ignore the report of whether a snapshot was sent."""
+        """Ignore the network layer's report of whether a Raft snapshot could be sent to the node
+        `member_id`.
+        """
 
     def removed_by_peer(self, member_id: int) -> None:
-        """Ignore a peer's report that this member was removed from the cluster."""
+        """Ignore the news from the node `member_id` that this node has been removed from the
+        cluster.
+        """
 
 
 @dataclass(slots=True, kw_only=True)
 class PeerFacts:
-    """A peer's state for monitoring; times are of the event loop's clock."""
+    """The state of this node's connections to one other node, for status output: round-trip time,
+    clock difference, queued and dropped messages, and the last error. Timestamps use trio's
+    monotonic clock.
+    """
 
     rtt_seconds: float | None = None
     clock_difference_seconds: float | None = None
@@ -141,15 +161,17 @@ class PeerFacts:
     connected_since: float | None = None
     last_error: str = ""
     is_down: bool = False
-    """Whether the peer's process has ended: all its addresses refuse connections, and no connection
-    from the peer is open.
+    """Whether the other node's process seems to have exited: all of its addresses refuse
+    connections, and it has no connection open to this node.
     """
     last_accepted: float | None = None
     """The time at which the peer last opened its connection for votes and responses to this node.
     Responses that the peer sent before that time may have been lost with the previous connection.
     """
     is_reconnecting: bool = False
-    """Whether a connection to the peer ended a moment ago, and is being opened again."""
+    """Whether a connection to the other node ended within the last `RECONNECT_SECONDS`, and this
+    node is trying to reopen it.
+    """
 
 
 @dataclass(slots=True, kw_only=True)
@@ -194,8 +216,9 @@ _ConnectionTask = Callable[[Connection, _PendingProbes], Awaitable[None]]
 
 
 class LaneSender:
-    """Sends one kind of Raft traffic (a lane) to one member, with a queue and a task that keeps a
-    connection open.
+    """Sends one class of Raft messages to one other node: either log entries and snapshots, or
+    votes, heartbeats and responses. Each class has its own queue and its own connection, which
+    `run` keeps open.
     """
 
     def __init__(self, peer: "Peer", lane: Lane, link: Link) -> None:
@@ -209,9 +232,11 @@ class LaneSender:
         self._rested = trio.Event()
         self._in_flight: Sequence[Message] = ()
         self._unproven: trio.CancelScope | None = None
-        # This is the open connection while nothing is being sent on it, and None otherwise.
+        # The open connection to the other node while no send is in progress, so that `push` may
+        # write to it directly; otherwise None.
         self._idle: Connection | None = None
-        # These are the remaining bytes of a message that `push` could send only in part.
+        # The rest of a Raft message that the socket did not accept when `push` wrote it directly.
+        # The sending task must send these bytes first.
         self._unsent = b""
 
     def push(self, message: Message) -> bool:
@@ -238,11 +263,15 @@ class LaneSender:
             self._unproven.cancel()
 
     def wake(self) -> None:
-        """End the pause between connection attempts, so that the member is dialled at once."""
+        """Cut short the pause between attempts to connect to the other node, so that the next
+        attempt starts at once.
+        """
         self._rested.set()
 
     async def run(self) -> None:
-        """Dial, send until the connection ends, wait, and repeat until cancelled."""
+        """Keep this connection to the other node open until cancelled: connect, send the queued
+        Raft messages until the connection fails, pause, and connect again.
+        """
         timings = self._link.timings
         backoff = Backoff(2 * timings.back_off_first, timings.back_off_max)
         while True:
@@ -331,8 +360,8 @@ class LaneSender:
                 buffers += encode_message(message)
             if buffers:
                 await connection.send(gather(buffers), stall_seconds=timings.write)
-            # Forget the sent messages, although they may not arrive. Raft repeats a message that
-            # gets no answer.
+            # The Raft messages were handed to the socket, so stop tracking them. They may still be
+            # lost, but Raft resends whatever is not acknowledged.
             self._in_flight = ()
 
     def _encode_probe(self, number: int) -> bytes:
@@ -356,11 +385,14 @@ class LaneSender:
                 self._peer.measured(self._lane, reply, trio.current_time() - sent)
 
     async def _pause_before_redial(self, longest: float) -> None:
-        """Wait up to this many seconds before dialling again, or until the peer connects."""
+        """Wait at most `longest` seconds before the next attempt to connect to the other node. The
+        wait ends early if `wake` is called, for example because that node has connected to this
+        one.
+        """
         self._rested = trio.Event()
         self._resting = True
-        # Randomize the pause, so that two members that lost each other do not dial at the same
-        # moment.
+        # Randomize the pause before reconnecting, so that two nodes that lost their connection do
+        # not keep retrying at the same moment.
         with trio.move_on_after(longest * self._link.random.uniform(0.5, 1.0)):
             await self._rested.wait()
         self._resting = False
@@ -425,32 +457,40 @@ class Peer:
 
     @property
     def urls(self) -> tuple[str, ...]:
-        """The member's addresses."""
+        """The other node's peer URLs, as listed in the cluster membership or in that node's
+        handshake.
+        """
         return self._urls
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The addresses at which the peer is dialled.
+        """The URLs at which this node tries to connect to the other node.
 
-        They include the last address that worked, because a member whose address was changed stays
-        at the old address until it is restarted.
+        Besides the current peer URLs, they include the last URL that worked, because a node whose
+        URL was changed keeps listening at the old one until it is restarted.
         """
         if not self._reached or self._reached in self._urls:
             return self._urls
         return (*self._urls, self._reached)
 
     def next_url(self) -> str:
-        """Return the address for the next connection attempt, rotating through all addresses."""
+        """Return the URL for the next attempt to connect to the other node, rotating through all of
+        its addresses.
+        """
         self._turn += 1
         return self.addresses[self._turn % len(self.addresses)]
 
     def reached(self, url: str) -> None:
-        """Record that the member answered at `url`."""
+        """Record that connecting to the other node at `url` succeeded. The URL is remembered as
+        working, and earlier refusals are forgotten.
+        """
         self._reached = url
         self._refusing.clear()
 
     def not_reached(self, url: str, *, is_refused: bool) -> None:
-        """Record that a connection attempt at `url` failed, and whether it was refused."""
+        """Record that connecting to the other node at `url` failed. `is_refused` means "connection
+        refused"; once all URLs are refused, the node's process counts as down.
+        """
         if is_refused:
             self._refusing.add(url)
         else:
@@ -464,19 +504,23 @@ class Peer:
         return not self._refusing.issuperset(self.addresses)
 
     def move(self, urls: Sequence[str]) -> None:
-        """Change the member's addresses. An existing connection is kept."""
+        """Change the URLs at which this node connects to the other node. Open connections are kept,
+        and a pending reconnection is tried at once.
+        """
         self._urls = tuple(urls)
         for lane in self._lanes.values():
             lane.wake()
 
     def renew(self) -> None:
-        """Reopen the connections on which the member has not authenticated itself."""
+        """Reopen those connections to the other node on which its identity was not verified by a
+        TLS certificate. This is used when the cluster begins to require certificates.
+        """
         for lane in self._lanes.values():
             lane.renew()
 
     async def run(self) -> None:
-        """Keep both outgoing connections to this member open, and send its queued messages, until
-        `close` is called.
+        """Keep both outgoing connections to the other node open (one for Raft log entries, one for
+        votes and heartbeats), and send the queued messages, until `close` is called.
         """
         with self._scope:
             async with trio.open_nursery() as nursery:
@@ -491,12 +535,14 @@ class Peer:
                 gauge.remove(self.name)
 
     def close(self) -> None:
-        """Close the outgoing connections to this member. Queued messages are lost."""
+        """Close this node's outgoing connections to the other node for good. Raft messages that are
+        still queued are dropped.
+        """
         self._scope.cancel()
 
     def send(self, message: Message) -> None:
-        """Queue a Raft message for this member. If that is impossible, drop the message and tell
-        Raft about a lost append or snapshot.
+        """Send or queue a Raft message for the other node, without waiting. If the queue is full or
+        the node is unreachable, drop the message, and tell Raft if it was an append or a snapshot.
         """
         if (self._appends if message.type in APPEND_LANE_TYPES else self._urgent).push(message):
             return
@@ -507,19 +553,26 @@ class Peer:
             self._link.events.report_unreachable(self.id)
 
     def count_dropped(self, count: int) -> None:
-        """Count messages that were not sent."""
+        """Add `count` to the statistics and the metric of Raft messages for the other node that
+        were dropped instead of sent.
+        """
         self.facts.dropped += count
         metrics.PEER_DROPPED.labels(self.name).inc(count)
 
     def heard(self, now: float, *, connecting: bool = False) -> None:
-        """Record contact with the member. If it is `connecting`, dial it back without a pause."""
+        """Record that the other node was heard from at the time `now`. If that node has just opened
+        a connection (`connecting`), it is evidently up, so retry this node's own connections to it
+        at once.
+        """
         self.facts.last_contact = now
         if connecting:
             for lane in self._lanes.values():
                 lane.wake()
 
     def snapshot_facts(self) -> PeerFacts:
-        """Update and return the peer's state for monitoring."""
+        """Refresh and return the statistics about the connections to the other node, such as the
+        number of queued Raft messages, for status output.
+        """
         self.facts.queued = sum(len(lane.queue) for lane in self._lanes.values())
         until = self._reconnect_deadline
         self.facts.is_reconnecting = (
@@ -528,10 +581,11 @@ class Peer:
         return self.facts
 
     def complain(self, reason: str) -> None:
-        """Log why the member is unreachable, but each reason only once until it is reached again.
+        """Log a warning that the other node cannot be reached, but only once for each `reason`
+        until the node is reached again.
 
-        Several reasons are remembered, because two addresses that are tried in turn may alternate
-        between two reasons.
+        Several reasons are remembered, because a node with two addresses may fail with two
+        alternating errors.
         """
         self.facts.last_error = reason
         if reason in self._complaints:
@@ -542,8 +596,9 @@ class Peer:
         self._link.log.warning("peer not reached", peer=self.name, reason=reason)
 
     def connection_changed(self) -> None:
-        """Update the peer's state and metrics after one of its two connections was opened or
-        closed.
+        """Update the "connected" status and metric of the other node after one of the two outgoing
+        connections to it was opened or closed. The node counts as connected only while both are
+        open.
         """
         connected = all(lane.connected for lane in self._lanes.values())
         if connected and self.facts.last_error:
@@ -567,7 +622,8 @@ class Peer:
         self.facts.last_contact = trio.current_time()
         if lane is not Lane.URGENT:
             return
-        # Assume that the peer read its clock half a round trip ago.
+        # To compare the two nodes' clocks, go back half the probe's round-trip time, to about the
+        # moment when the other node read its clock for the reply.
         now_ns = self._link.wall_ns() - int(rtt_seconds * 5e8)
         difference = (reply.replied_ns - now_ns) / 1e9
         self.facts.rtt_seconds = rtt_seconds

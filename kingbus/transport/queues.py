@@ -27,7 +27,9 @@ APPEND_LANE_TYPES = (MessageType.APP, MessageType.SNAP)
 
 
 def message_bytes(message: Message) -> int:
-    """Estimate the size of a message in a queue."""
+    """Estimate the size of a Raft message in bytes, including its log entries or snapshot, for
+    enforcing the byte limit of a send queue.
+    """
     size = 128 + len(message.context) if message.context else 128
     for entry in message.entries:
         size += len(entry.data) + 48
@@ -37,16 +39,17 @@ def message_bytes(message: Message) -> int:
 
 
 def lane_of(message: Message) -> Lane:
-    """Return which of the two connections to a peer carries `message`. All appends share one
-    connection, so that none overtakes another.
+    """Return which of the two connections to another node carries this Raft message: the one for
+    log entries and snapshots, or the one for votes, heartbeats and responses. All appends share one
+    connection, so that they arrive in order.
     """
     return Lane.APPEND if message.type in APPEND_LANE_TYPES else Lane.URGENT
 
 
 def coalesce(messages: Sequence[Message]) -> list[Message]:
-    """Drop the acknowledgements (AppResp) that a later acknowledgement to the same peer supersedes.
-
-    Only plain acknowledgements of one term are left out; a rejection is always sent.
+    """Return the outgoing Raft `messages` without redundant acknowledgements of appends: of several
+    successful responses to the same node in the same term, only the last is kept. Rejections are
+    always kept.
     """
     kept: list[Message] = []
     acknowledged: set[tuple[int, int]] = set()
@@ -62,8 +65,9 @@ def coalesce(messages: Sequence[Message]) -> list[Message]:
 
 
 class LaneQueue:
-    """A queue of Raft messages for one peer connection, limited in number and bytes. An empty queue
-    accepts a message of any size.
+    """A queue of Raft messages that wait to be sent on one connection to another node, limited in
+    number and in bytes. An empty queue accepts a message of any size, so that even the largest log
+    entry can be sent.
     """
 
     def __init__(self, *, bytes_max: int, messages_max: int = QUEUE_MESSAGES_MAX) -> None:
@@ -78,7 +82,9 @@ class LaneQueue:
         return len(self._messages)
 
     def push(self, message: Message) -> bool:
-        """Queue a message. Return False if the queue is full."""
+        """Append a Raft message to the send queue, and wake the sending task. Returns False,
+        without queueing the message, if the queue is full.
+        """
         size = message_bytes(message)
         if self._messages and (
             len(self._messages) >= self._messages_max or self.bytes + size > self._bytes_max
@@ -90,7 +96,9 @@ class LaneQueue:
         return True
 
     def take(self, bytes_max: int) -> list[Message]:
-        """Remove and return the oldest messages, up to `bytes_max` bytes but at least one."""
+        """Remove and return the oldest queued Raft messages, up to a total of `bytes_max` bytes.
+        The first message is returned even if it is larger; an empty queue gives an empty list.
+        """
         taken: list[Message] = []
         size = 0
         while self._messages and (not taken or size + self._messages[0][1] <= bytes_max):

@@ -30,11 +30,15 @@ class Security(Protocol):
         timeout_seconds: float,
         ssl_context: ssl.SSLContext | None = None,
     ) -> Connection:
-        """Connect to a peer URL; see `Dial`."""
+        """Open a connection to the kingbus node at the peer URL `url`, with TLS if that is
+        required. Raises PeerUnreachableError if that fails.
+        """
         ...
 
     async def accept(self, stream: trio.SocketStream) -> Connection:
-        """Secure an incoming connection. Raises TlsError and OSError."""
+        """Set up a connection that another node has opened to this node, performing the TLS
+        handshake if TLS is used. Raises TlsError and OSError.
+        """
         ...
 
     def judge(
@@ -146,11 +150,11 @@ def judge_unproven(
 
 
 def doubt_receiver(hello: peer_pb2.Hello, identity: MemberCertificateIdentity | None) -> str:
-    """Return why the certificate of a dialled server is not that of the intended member, or "" if
-    it is.
+    """After connecting to another node, check that its TLS certificate (`identity`) names the
+    cluster and member that this node meant to reach. Returns a description of the mismatch, or "".
 
-    An id of 0 in the opening message (`hello`) means that the caller does not know the id, and
-    matches any member.
+    The intended ids are those in `hello`, this node's handshake message. An id of 0 there is
+    unknown, and matches anything.
     """
     if identity is None or identity.role != MEMBER_ROLE:
         return "the TLS certificate of the server at that peer URL is not a member's certificate"

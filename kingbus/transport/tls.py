@@ -1,7 +1,9 @@
-"""Runs TLS on a socket, reading and writing many records with one system call.
+"""Implements TLS for the connections between nodes, reading and writing many TLS records with one
+system call.
 
-OpenSSL would read and write each record of 16 KiB separately, and wake the other side for each. So
-here OpenSSL works on memory buffers. This module must not depend on who may connect.
+On a socket, OpenSSL would read and write each 16 KiB record separately, and wake the other side for
+each. So OpenSSL works on memory buffers here, and this module does the socket I/O. It must not
+depend on who may connect.
 """
 
 import socket
@@ -29,10 +31,14 @@ caller soon waits anyway, and an extra loop iteration would cost more than sendi
 such as a heartbeat.
 """
 SEND_BYTES: Final = 256 << 10
-"""The most bytes encrypted for one send: many records, but still within the processor's cache."""
+"""The maximum number of bytes that are encrypted for one `send` call on a TLS connection: enough
+for many TLS records, but small enough to stay in the CPU cache.
+"""
 RECEIVE_BYTES_FIRST: Final = 32 << 10
 RECEIVE_BYTES_MAX: Final = 256 << 10
-"""The most bytes received with one call. Connections with little traffic use a smaller buffer."""
+"""The size up to which a TLS connection's receive buffer grows. The buffer starts smaller, and
+doubles whenever one `recv` call fills it.
+"""
 _ALERT_LINGER_SECONDS: Final = 1.0
 _TLS_SIGNATURE_BYTES: Final = 3
 _TLS_RECORD_BYTES_MAX: Final = 16 << 10
@@ -45,8 +51,8 @@ _ALERT_EXPLANATIONS: Final = {
     "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "it is not valid there",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it is missing",
 }
-"""Maps each TLS alert with which a peer rejects this member's certificate to an explanation for the
-log.
+"""Maps each TLS alert with which another node rejects this node's certificate to an explanation for
+the log.
 """
 _UNTRUSTED_AUTHORITY: Final = "its authority is not trusted here"
 _VERIFY_ERROR_EXPLANATIONS: Final = {
@@ -56,7 +62,9 @@ _VERIFY_ERROR_EXPLANATIONS: Final = {
     19: _UNTRUSTED_AUTHORITY,
     20: _UNTRUSTED_AUTHORITY,
 }
-"""Explanations of failed certificate checks, by OpenSSL's error number (X509_V_ERR_...)."""
+"""Maps OpenSSL's error numbers for a failed certificate check (X509_V_ERR_...) to explanations for
+the log.
+"""
 _HANDSHAKE_CLOSED_TEXT: Final = "the other side closed the connection during the TLS handshake"
 _TLS_ERROR_EXPLANATIONS: Final = {
     "WRONG_VERSION_NUMBER": "the other side does not speak TLS",
@@ -67,9 +75,11 @@ _TLS_ERROR_EXPLANATIONS: Final = {
 
 
 def client_context(authorities: str) -> ssl.SSLContext:
-    """Build the TLS context for dialling members with a certificate from `authorities` (PEM).
+    """Build the TLS context for connecting to other kingbus nodes, trusting the CA certificates in
+    `authorities` (PEM).
 
-    Host names are not compared, because members move. Without authorities, any server is accepted.
+    Host names are not checked, because a node's address may change. If `authorities` is empty, any
+    server certificate is accepted.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -82,7 +92,10 @@ def client_context(authorities: str) -> ssl.SSLContext:
 
 
 def server_context(authorities: str) -> ssl.SSLContext:
-    """Build the TLS context for incoming peers. A client certificate is optional, but verified."""
+    """Build the TLS context for connections from other kingbus nodes. A client certificate is
+    optional, but if one is presented, it must be signed by a CA in `authorities` (PEM). If
+    `authorities` is empty, no certificate is requested.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0  # Send no session tickets, because members never resume TLS sessions.
@@ -93,9 +106,11 @@ def server_context(authorities: str) -> ssl.SSLContext:
 
 
 async def begins_with_tls(stream: trio.SocketStream) -> bool:
-    """Peek at the client's first bytes, and return whether they start a TLS handshake.
+    """Peek at the first three bytes of an incoming connection, without consuming them, and return
+    whether they start a TLS handshake.
 
-    They cannot be mistaken for a plain frame, because as a length they would exceed any hello's.
+    An unencrypted kingbus connection cannot begin with these bytes: it starts with a length field,
+    and that length would be far too large for its first message.
     """
     connected = stream.socket
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _TLS_SIGNATURE_BYTES)
@@ -108,10 +123,11 @@ async def begins_with_tls(stream: trio.SocketStream) -> bool:
 
 
 class TlsStream(trio.abc.Stream):
-    """A connected socket that speaks TLS; one task may send while another receives.
+    """A TLS connection between two nodes, as a trio stream. One task may send while another task
+    receives.
 
-    `certificate` is the other side's verified certificate (DER), or empty; `shown` is the same
-    certificate, perhaps not verified.
+    `certificate` is the other side's certificate (DER) if it was verified, and otherwise empty.
+    `shown` is the certificate that the other side presented, verified or not.
     """
 
     def __init__(self, connected: socket.socket, context: ssl.SSLContext, host: str | None) -> None:
@@ -135,9 +151,11 @@ class TlsStream(trio.abc.Stream):
     async def handshake(
         cls, stream: trio.SocketStream, context: ssl.SSLContext, *, host: str | None = None
     ) -> Self:
-        """Take over the socket of a connection; `host` is the host that a client has dialled.
+        """Take over the socket of `stream`, perform the TLS handshake, and return the encrypted
+        stream. With `host`, act as the client and send that server name; without it, act as the
+        server.
 
-        Closes the socket if that fails. Raises TlsError, which says why, and OSError.
+        If the handshake fails, the socket is closed, and TlsError or OSError is raised.
         """
         plain = socket.socket(fileno=stream.socket.detach())
         try:
@@ -185,8 +203,9 @@ class TlsStream(trio.abc.Stream):
                 own = own[self.socket.send(own) :]
 
     async def _close_after_alert(self) -> None:
-        """Send the TLS alert, and close only after the other side, so that the alert is not
-        lost.
+        """After a failed TLS handshake, send the alert that tells the other side why, and wait up
+        to a second for that side to close first. Closing at once could reset the connection and
+        discard the alert.
         """
         try:
             with trio.move_on_after(_ALERT_LINGER_SECONDS), suppress(OSError):
@@ -200,7 +219,9 @@ class TlsStream(trio.abc.Stream):
             await self.aclose()
 
     async def receive_into(self, space: memoryview) -> int:
-        """Receive at least one byte; 0 at the end of the stream."""
+        """Wait for data on the TLS connection, decrypt it into `space`, and return the number of
+        bytes. Returns 0 if the other side has closed the connection.
+        """
         has_waited = False
         if not self.is_empty:
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -238,10 +259,10 @@ class TlsStream(trio.abc.Stream):
         return record
 
     def _decrypt_available_bytes(self, space: memoryview) -> int:
-        """Decrypt the bytes that have arrived into `space`, without waiting, and return their
-        number.
+        """Decrypt the TLS data that has already arrived into the buffer `space`, without waiting,
+        and return the number of decrypted bytes.
 
-        0 means that nothing has arrived yet, or that the stream has ended.
+        The result is 0 if nothing has arrived yet, or if the connection was closed.
         """
         count, room = 0, len(space)
         # Ask OpenSSL for leftover decrypted bytes only if the previous read did not drain the
@@ -290,18 +311,20 @@ class TlsStream(trio.abc.Stream):
         return received
 
     def _send_alert(self) -> None:
-        """Send OpenSSL's pending TLS alert to a peer that is about to be disconnected, if that is
-        possible without waiting.
+        """After a TLS error, try to send OpenSSL's alert, which tells the other side why the
+        connection is being closed. The alert is skipped if sending would block or other data is
+        still unsent.
         """
         if not self._unsent:
             with suppress(OSError):
                 self.socket.send(self._leaves.read())
 
     async def send_some(self, buffers: Sequence[Buffer]) -> int:
-        """Encrypt and send the start of `buffers`, and return how many of their bytes were
-        completely sent, which may be 0.
+        """Encrypt and send as much of `buffers` as the socket accepts, and return how many of their
+        bytes were completely sent, which may be 0.
 
-        The next call must continue with the rest. After a cancellation nothing more can be sent.
+        Some further bytes may already be encrypted, so the next call must pass exactly the
+        remaining data. If this call is cancelled, the connection can send nothing more.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         if self._unsent:
@@ -332,10 +355,11 @@ class TlsStream(trio.abc.Stream):
         return count
 
     def send_small(self, data: bytes) -> int:
-        """Encrypt and send a small message without waiting. Return its length, or 0 if the socket
-        did not accept all of it.
+        """Encrypt `data` and write it to the socket without waiting. Returns the length of `data`
+        if all of it was sent. Otherwise returns 0, and the caller must pass the same data to
+        `send_some` to finish.
 
-        Call this only while nothing else is being sent.
+        Call this only while no other send is in progress.
         """
         try:
             size = self._tls.write(data)
@@ -372,7 +396,9 @@ class TlsStream(trio.abc.Stream):
         return bytes(space[: await self.receive_into(space)])
 
     async def aclose(self) -> None:
-        """Close immediately."""
+        """Close the socket at once, without sending TLS's close_notify alert or waiting for unsent
+        data.
+        """
         if self.socket.fileno() != -1:
             trio.lowlevel.notify_closing(self.socket)
             self.socket.close()
@@ -380,7 +406,9 @@ class TlsStream(trio.abc.Stream):
 
 
 def explained(error: ssl.SSLError) -> str:
-    """Describe a TLS error for this node's log."""
+    """Translate an OpenSSL error on a connection between nodes into a plain explanation for the
+    log, such as that a certificate has expired.
+    """
     if isinstance(error, ssl.SSLCertVerificationError):
         doubt = _VERIFY_ERROR_EXPLANATIONS.get(error.verify_code, error.verify_message)
         return f"the TLS certificate of the other side is refused by this node: {doubt}"

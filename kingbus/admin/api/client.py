@@ -67,13 +67,16 @@ class AdminApiError(KingbusError):
 
 
 class UntrustedError(AdminApiError):
-    """The node's certificate is not signed by a trusted authority."""
+    """The admin API's TLS certificate is not signed by a certificate authority that this client
+    trusts.
+    """
 
 
 class NoReplyError(AdminApiError):
-    """The node did not reply, because it is down or hangs.
+    """The node did not answer an admin API request, because it is down or hangs.
 
-    If `was_sent` is false, the request certainly had no effect.
+    If `was_sent` is false, the connection was never established, so the request certainly had no
+    effect.
     """
 
     def __init__(self, message: str, *, hint: str, was_sent: bool, is_slow: bool = False) -> None:
@@ -83,7 +86,9 @@ class NoReplyError(AdminApiError):
 
 
 class AdminClient(RouteMethods):
-    """Talks to one node's admin API, through the methods of `RouteMethods`."""
+    """An HTTP client for one node's admin API. It inherits one generated method for each API route
+    from `RouteMethods`.
+    """
 
     def __init__(
         self,
@@ -140,8 +145,8 @@ class AdminClient(RouteMethods):
         return self._extract_reply_data(self._request(method, path, body, seconds))
 
     def ask_without_token(self, path: str, *, seconds: float) -> Any:
-        """Send a GET request to a public route without the token, for a node that is not trusted
-        yet.
+        """Send a GET request without the Authorization header, so that a node whose identity is not
+        verified yet never sees the API token. Return the reply's `data` field.
         """
         timeout = httpx.Timeout(seconds, connect=CONNECT_SECONDS_MAX)
         with self._translate_errors("GET"):
@@ -196,7 +201,8 @@ class AdminClient(RouteMethods):
     def _translate_errors(self, method: str) -> Iterator[None]:
         try:
             yield
-        # Replace this exception with a plain message, because its own text would reveal the token.
+        # Hide the text of httpx's LocalProtocolError, because it quotes the invalid Authorization
+        # header and thus the API token.
         except httpx.LocalProtocolError:
             raise AdminApiError("the token has unprintable characters") from None
         except UnicodeError:

@@ -38,13 +38,15 @@ class BaseClient(ABC):
 
 
 def with_channel(body: Mapping[str, object] | None, channel: str) -> Mapping[str, object] | None:
-    """Add the channel's name to a request body, unless the channel is the default channel."""
+    """Return the request body with the replication channel's name added as `channel`. For the
+    default channel, whose name is empty, return the body unchanged.
+    """
     return {**(body or {}), "channel": channel} if channel else body
 
 
 def with_query(path: str, parameters: Mapping[str, object]) -> str:
-    """Append the parameters to the path as a query string, omitting None and the default
-    channel.
+    """Append `parameters` to the URL path as a query string. Omit None values, and an empty
+    `channel`, which means the default replication channel.
     """
     query = {
         name: str(value).lower() if isinstance(value, bool) else value

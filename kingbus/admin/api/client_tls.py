@@ -15,7 +15,9 @@ _X509_UNKNOWN_ISSUER_CODES: Final = frozenset({18, 19, 20, 21})
 _X509_EXPIRED_CODE: Final = 10
 _X509_NOT_YET_VALID_CODE: Final = 9
 _X509_WRONG_HOST_CODES: Final = frozenset({62, 64})
-"""The constants above are OpenSSL's `X509_V_ERR_...` error numbers."""
+"""OpenSSL's `X509_V_ERR_...` codes for a certificate that was issued for a different host name or
+IP address.
+"""
 
 _CERTIFICATE_HINT: Final = "its tls.admin.client-ca, or else the cluster, must have issued it"
 LOGIN_HINT: Final = "name the cluster's authority: --ca, KINGBUS_CA or `kingbus login`"

@@ -1,4 +1,6 @@
-"""Machine-readable codes for the API errors that a client or another member must recognise."""
+"""Machine-readable codes in the admin API's error replies, which let clients and other nodes
+recognise an error without parsing its message.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final

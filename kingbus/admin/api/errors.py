@@ -1,6 +1,5 @@
-"""The errors of admin requests, and the HTTP status of every error from lower layers.
-
-The table here is the only place where an error becomes a status code.
+"""The exception classes of the admin API, and the only mapping from kingbus exceptions to HTTP
+status codes.
 """
 
 from typing import ClassVar
@@ -104,18 +103,19 @@ class SourceRefusedError(AdminError):
 
 
 class UnavailableError(AdminError):
-    """The request failed for now, because there is no leader or the outcome is unknown.
-
-    Repeating the request is safe.
+    """HTTP 503: the request failed temporarily, because the cluster has no Raft leader or it is
+    unknown whether the change was committed. Repeating the request is safe.
     """
 
     status = 503
 
 
 class ForwardedError(AdminError):
-    """An error that the leader returned for a forwarded request, passed on unchanged.
+    """An error that the Raft leader returned for a request which this node had forwarded. It is
+    passed on to the client unchanged.
 
-    `applied_index` is the index up to which the leader had applied the log when it refused.
+    `applied_index` is the last Raft log index that the leader had applied when it refused the
+    request.
     """
 
     def __init__(
@@ -127,7 +127,9 @@ class ForwardedError(AdminError):
 
 
 def no_leader() -> UnavailableError:
-    """Build the error for a change that finds no leader before its timeout."""
+    """Build the HTTP 503 error for an admin request that timed out while waiting for the cluster to
+    elect a Raft leader.
+    """
     return UnavailableError(
         "no leader", hint="a majority of the members must be up and reach each other"
     )
@@ -168,7 +170,9 @@ _HTTP_STATUS_BY_ERROR_TYPE: tuple[tuple[type[KingbusError], int], ...] = (
 
 
 def status_of(error: KingbusError) -> int:
-    """Return the HTTP status for an error, or 500 for an unknown kind of error."""
+    """Return the HTTP status with which the admin API reports this exception, or 500 if the
+    exception's type has no mapping.
+    """
     if isinstance(error, ForwardedError):
         return error.forwarded_status
     if isinstance(error, AdminError):

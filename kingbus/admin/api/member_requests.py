@@ -29,10 +29,10 @@ class Forward(Protocol):
 
 
 def packed(message: Message) -> dict[str, str]:
-    """Encode a protobuf message as a JSON request body.
+    """Encode a protobuf message in base64 as the JSON body of a request to another node.
 
-    A call between members is limited to 1 MiB, so a large message, such as one with a long GTID
-    set, is compressed.
+    Such requests are limited to 1 MiB, so a large message, such as one with a long GTID set, is
+    compressed first.
     """
     data = message.SerializeToString()
     if len(data) <= PLAIN_BYTES_MAX:
@@ -41,7 +41,9 @@ def packed(message: Message) -> dict[str, str]:
 
 
 def unpacked(body: object, message: P) -> P:
-    """Decode a request body into `message` and return the message. Raises BadRequestError."""
+    """Decode the base64, and possibly compressed, protobuf in another node's JSON request body into
+    `message`, and return `message`. Raises BadRequestError if the body is malformed.
+    """
     try:
         if not isinstance(body, dict):
             raise TypeError

@@ -11,12 +11,16 @@ from typing import Any, Final
 from kingbus.texts import is_valid_utf8
 
 DEPTH_MAX: Final = 16
-"""The deepest nesting that is accepted. No valid request has more than three levels."""
+"""The maximum nesting depth of JSON objects and arrays in a request body. No valid request has more
+than three levels.
+"""
 _INTEGER_BITS_MAX: Final = 64
 
 
 def portable(value: Any, depth: int = DEPTH_MAX) -> Any:
-    """Return a copy of the value in which each part that I-JSON forbids is replaced by a string."""
+    """Return a copy of a JSON value that any JSON parser can read (I-JSON, RFC 7493). NaN, huge
+    integers, lone surrogates and too deeply nested parts are replaced by descriptive strings.
+    """
     match value:
         case str():
             return value.encode(errors="backslashreplace").decode()
@@ -35,9 +39,9 @@ def portable(value: Any, depth: int = DEPTH_MAX) -> Any:
 
 
 def read_stored(text: str) -> Any:
-    """Parse stored JSON into a portable value, even if an earlier version stored non-portable JSON.
-
-    Text that cannot be parsed is returned unchanged.
+    """Parse JSON that was stored earlier, replacing values that other JSON parsers reject, such as
+    NaN, by strings. Older kingbus versions could store such values. Text that is not JSON is
+    returned unchanged.
     """
     try:
         return portable(json.loads(text))
@@ -46,10 +50,10 @@ def read_stored(text: str) -> Any:
 
 
 def fault_of_body(body: bytes) -> str:
-    """Return why a request body is not portable JSON, or an empty string if it is acceptable.
+    """Return why a JSON request body is unacceptable (too deep nesting, a lone surrogate, NaN or
+    infinity), or an empty string.
 
-    A body that does not parse at all also yields an empty string, because the route reports that
-    error.
+    A syntax error also yields an empty string, because the route's own validation reports it.
     """
     try:
         level = [json.loads(body)]

@@ -36,7 +36,7 @@ class MemberData(Data):
 class ClusterMemberData(MemberData):
     is_leader: bool = Field(serialization_alias="isLeader")
     is_up: bool = Field(serialization_alias="isUp")
-    """Whether the member is up, as seen by the node that answers the request."""
+    """Whether this cluster node is running, as seen by the node that answers the request."""
 
 
 class ChannelData(Data):
@@ -71,7 +71,9 @@ class UserData(Data):
     channel: str
     listener_of: list[str] = []
     tables: list[str] = []
-    """The only tables whose changes the user receives. An empty list means all tables."""
+    """The patterns of the tables whose binlog events this user may receive. An empty list means all
+    tables.
+    """
     queries_as: str = ""
     """The account on the source under which this user's forwarded queries run, or empty if its
     queries are not forwarded.
@@ -104,8 +106,8 @@ class SourceLoginData(Data):
 
 
 class AuditData(Data):
-    """An audit log entry for a requested change, which was either `done` or refused. `body`
-    contains no secrets.
+    """An audit log entry: who requested which change through which node, and whether the change was
+    `done` or refused. `body` is the request body without secrets.
     """
 
     time: str
@@ -130,8 +132,8 @@ class JournalData(Data):
     state: str
     text: str
     code: str | None = None
-    """The code of the health problem that this journal entry reports. The problem begins with this
-    entry, or has ended if `state` is `over`.
+    """The machine-readable code of the health problem that this event in the cluster's history
+    reports. The event marks the problem's start, or its end if `state` is `over`.
     """
 
 
@@ -152,7 +154,9 @@ class BackupData(Data):
 
 
 class TokenData(Data):
-    """A join token; `state` is `open`, `used` or `expired`."""
+    """A one-time token with which a new node can join the cluster. `state` is `open` (still
+    usable), `used` or `expired`.
+    """
 
     id: str
     state: str
@@ -163,9 +167,10 @@ class TokenData(Data):
 
 
 class NewTokenData(TokenData):
-    """A new join token. `fingerprint` is that of the cluster's certificate authority.
+    """A newly created token with which one node can join the cluster. `fingerprint` identifies the
+    cluster's certificate authority.
 
-    `token` is null if the client created the secret.
+    `token` is the full token text, or null if the client generated the token's secret itself.
     """
 
     fingerprint: str
@@ -173,11 +178,11 @@ class NewTokenData(TokenData):
 
 
 class IntroductionData(Data):
-    """The information that a joining node needs: which members to contact, and how to verify them.
+    """The information that a new node needs to join the cluster: the members' peer URLs, and the CA
+    certificate (`authority`) with which to verify them.
 
-    `address` is the address that the request came from. `former` holds pairs of certificates (PEM)
-    which prove that the current certificate authority succeeds the authority named in an older
-    token.
+    `address` is the IP address that the request came from. `former` holds pairs of PEM certificates
+    which prove that the current CA succeeds the CA named in an older join token.
     """
 
     cluster_id: str
@@ -193,10 +198,10 @@ class LeaderData(Data):
 
 
 class ProblemData(Data):
-    """A problem at the server or member named by `subject`.
+    """A health problem of the database server or cluster node named by `subject`.
 
-    `action` says what to do, and `step` condenses the action into one command or one short
-    sentence. Either is empty if the code needs no further advice.
+    `action` tells the operator what to do, and `step` is the same advice as one command or short
+    sentence. Both may be empty.
     """
 
     code: str
@@ -238,7 +243,9 @@ class ScheduledEventData(Data):
 
 
 class ScheduleData(Data):
-    """Whether a source's event scheduler is on, and its enabled events."""
+    """Whether the MySQL event scheduler is running on the source server, and which scheduled events
+    (CREATE EVENT) are enabled there.
+    """
 
     is_on: bool
     events: list[ScheduledEventData]
@@ -265,8 +272,8 @@ class PromotionData(Data):
 
 
 class FailoverReadinessData(Data):
-    """Whether a failover is possible now: the `candidate` that would replace a dead source, or else
-    the `obstacle` that prevents the failover.
+    """Whether automatic failover would work now: either the replica (`candidate`) that would
+    replace a dead source, or the reason (`obstacle`) why none would.
     """
 
     is_guarded: bool
@@ -318,8 +325,9 @@ class InstanceData(Data):
     checked yet whether the restart was a crash that may have lost rows.
     """
     suspect_number: int = 0
-    """A counter that increases whenever the server is marked as suspect, which means that its rows
-    may differ from the source's.
+    """A counter that increases whenever this database server is found to have possibly lost rows,
+    for example in a crash. It reveals a new loss that occurs while `kingbus instance verify` is
+    running.
     """
     verified_at: str | None = None
     """When `kingbus instance verify` last compared all of this database server's tables with
@@ -355,8 +363,8 @@ class SightingData(Data):
     suspect: str
     suspect_number: int
     is_stored: bool
-    """Whether the cluster has stored the report. This is false while a node runs a kingbus version
-    that cannot store such reports.
+    """Whether the reported start time and flush settings were saved in the Raft log. This is false
+    while any node runs a kingbus version that cannot store them.
     """
     wants_binlog: bool
     shutdown_since: str | None
@@ -403,8 +411,8 @@ class GuardViewData(Data):
 
 
 class SyncerStatusData(Data):
-    """The status of the receiver, which replicates from the source on the cluster's leader. The
-    status never contains a password.
+    """The status of the cluster's replication from the source server, similar to SHOW REPLICA
+    STATUS. It never contains a password.
     """
 
     status: str
@@ -430,7 +438,9 @@ class SyncerStatusData(Data):
     epoch: int | None = None
     received_until: str | None = None
     tls: str = ""
-    """The configured TLS mode. `is_encrypted` shows the actual state of the connection."""
+    """The TLS mode that is configured for the connection to the source. `is_encrypted` shows
+    whether TLS is actually in use.
+    """
     is_encrypted: bool | None = None
     """Whether the connection to the source uses TLS, or null if there is no connection."""
     error_code: str | None = None
@@ -450,12 +460,12 @@ class SyncerStatusData(Data):
     replicates from: primary, secondary or any.
     """
     code: str | None = None
-    """The machine-readable code of the relay's last decision about which server to replicate
-    from.
+    """The machine-readable code of the reason why the relay last chose or rejected a database
+    server as its replication source.
     """
     hint: str = ""
-    """What the operator can do about the relay's last decision on which server to replicate from.
-    `error` ends with the same text.
+    """Advice for the operator if the relay has rejected a database server as its replication
+    source. The `error` field ends with the same text.
     """
     chosen_because: str | None = None
     """How the current database server became the relay's source: named, failover, promoted, moved
@@ -466,8 +476,8 @@ class SyncerStatusData(Data):
     given_up_gtid_set: str = ""
     problems: list[ProblemData] = []
     commits_are_safe: bool | None = None
-    """Whether every commit that the source confirms now is already stored in the relay. This is
-    null without semi-sync, and while it is unknown.
+    """Whether semi-sync currently ensures that the relay has stored every transaction before the
+    source acknowledges its commit to the client. Null without semi-sync, or if unknown.
     """
     safety_is_stored: bool = False
     """Whether the Raft log records that semi-sync protects the source's commits, so that the relay
@@ -576,8 +586,8 @@ class AttachedReplicaData(ReplicaData):
 
 
 class ClusterReplicaData(ReplicaData):
-    """A replica that is connected to the cluster member `node`. `seconds_until_cut_off` estimates
-    when a binlog file that the replica still needs will be purged.
+    """A replica that is connected to the cluster node named `node`. `seconds_until_cut_off`
+    estimates when a binlog file that the replica still needs will be purged.
     """
 
     node: str
@@ -586,12 +596,12 @@ class ClusterReplicaData(ReplicaData):
 
 
 class SeenReplicaData(Data):
-    """A replica that has connected to any member.
+    """A replica that is or was connected to one of the cluster's nodes.
 
-    `seconds_until_cut_off` estimates, at the current write rate, when a file that the replica needs
-    will be purged; it is null if nothing is written or the node has just started. `is_cut_off` is
-    true once such a file is purged. `refusal` is `purged`, `ahead` or `other` if the replica's last
-    dump ended with error 1236.
+    `seconds_until_cut_off` estimates, at the current write rate, when a binlog file that the
+    replica still needs will be purged; it is null if nothing is written or the node has just
+    started. `is_cut_off` is true once such a file is purged. `refusal` is `purged`, `ahead` or
+    `other` if the replica's last binlog request failed with MySQL error 1236.
     """
 
     uuid: str
@@ -637,13 +647,12 @@ class CopyData(Data):
 
 
 class MemberStatusData(Data):
-    """A member's status, as reported by that member. If the member does not answer, `problem` says
-    why.
+    """The status of one cluster node. If the node does not answer, `problem` says why.
 
-    `since` is the member's start time, or the time of its last message if it does not answer.
+    `since` is the node's start time, or the time of its last message if it does not answer.
     `listener` is the address to which replicas of the default channel connect. `log_version` is the
-    newest log format that the member understands. The member lacks `behind_bytes` of binary log,
-    and the cluster received the oldest missing byte `behind_seconds` ago; both are null if unknown.
+    newest Raft log format that the node supports. The node lags by `behind_bytes` of binary log,
+    whose oldest byte the cluster received `behind_seconds` ago; both are null if unknown.
     """
 
     id: str = Field(serialization_alias="Id")
@@ -660,7 +669,9 @@ class MemberStatusData(Data):
     copying: CopyData | None = None
     listener: str | None
     stopped_listener: str | None = None
-    """The address of the member's port for replicas, if an operator has stopped that listener."""
+    """The address of this node's port for replicas if an operator has closed that port, and
+    otherwise null.
+    """
     listener_user: str | None = None
     has_ended: bool = False
     """Whether the member's process has exited, in which case `problem` is the reason that it
@@ -688,7 +699,7 @@ class ClusterStatusData(Data):
     replicas: list[ClusterReplicaData]
     away: list[SeenReplicaData]
     removed_members: int = 0
-    """How many members have been removed so far."""
+    """The number of nodes that have ever been removed from the cluster."""
     awaited_by: dict[str, str] = {}
     """For each replication channel, the address of the source whose semi-sync commits would block
     while the relay cannot store and acknowledge transactions.
@@ -723,7 +734,9 @@ class NewestData(Data):
     end: int | None
     gtid: str | None
     is_current: bool
-    """Whether the leader has confirmed that this node was up to date when it answered."""
+    """Whether this node had applied all committed Raft log entries when it answered, as confirmed
+    by the leader. If false, newer transactions may exist.
+    """
 
 
 class ReplicaSourcesData(Data):
@@ -744,15 +757,17 @@ class ReplicaSourcesData(Data):
     """
     nodes: list[SourceNodeData]
     purged_gtid_set: str = ""
-    """The transactions that a replica must already have, because neither the log nor the archive
-    can serve them."""
+    """The GTID set that a new replica must already have executed, because these transactions are
+    neither in the relay's binlog files nor in the binlog archive.
+    """
 
 
 class FileData(Data):
-    """A binlog file. `previous_gtids` is null if the request excluded it.
+    """A binlog file that the relay stores. `previous_gtids` is the GTID set executed before the
+    file, or null if the request asked to omit GTID sets.
 
     `first_time` and `last_time` are the timestamps of the file's first and last events.
-    `last_received` is the time at which the cluster received the last event.
+    `last_received` is when the cluster received the last event.
     """
 
     name: str
@@ -767,8 +782,8 @@ class FileData(Data):
     closed: bool
     gaps: list[tuple[int, int]]
     missing_before: str | None
-    """The GTID set of the transactions that are missing between the previous file and this one, if
-    an operator has accepted that gap.
+    """The GTID set that the relay never received between the previous binlog file and this one,
+    after an operator ran `kingbus source accept-gap`. Null if nothing is missing.
     """
     archived: bool | None
 
@@ -794,17 +809,19 @@ class ArchivedFileData(Data):
 
 
 class ArchivedSizeData(Data):
-    """The name and size of an archived file that is to be verified."""
+    """The name and size of an archived binlog file that `kingbus archive verify` will check."""
 
     name: str
     size: int
 
 
 class ArchiveData(Data):
-    """This node's view of the archive. Only the leader knows about failed uploads.
+    """The status of the binlog archive (S3 or a directory) as this node sees it. Only the Raft
+    leader knows about failed uploads.
 
-    `backup_after_gap` names a registered backup that needs none of the missing files. `unreadable`
-    says why the list of files may be incomplete.
+    If binlog files are missing from the archive, `backup_after_gap` names a registered database
+    backup that can be rolled forward without them. `unreadable` says why the list of archived files
+    may be incomplete.
     """
 
     target: str
@@ -826,7 +843,9 @@ class ArchiveData(Data):
 
 
 class ArchiveFaultData(Data):
-    """A problem in the archive, with the name of the affected file or object."""
+    """A fault that verification found in the binlog archive, with the name of the affected binlog
+    file or storage object.
+    """
 
     file: str
     problem: str
@@ -872,8 +891,8 @@ class EventData(Data):
 
 
 class CatchUpData(Data):
-    """The progress of a node that started from a snapshot and is still applying the leader's
-    log.
+    """The progress of a node that has received a Raft snapshot and is still applying the Raft log
+    entries that follow the snapshot.
     """
 
     installing: bool
@@ -905,8 +924,8 @@ class AtRestData(Data):
 
 
 class LogEndData(Data):
-    """The point in the binary log at which a recovery stops, right after a transaction: its time,
-    the executed GTID set, and its file and position.
+    """The transaction boundary at which a point-in-time recovery stops: its time, the GTID set
+    executed up to there, and its binlog file and position.
     """
 
     time: str | None
@@ -916,8 +935,9 @@ class LogEndData(Data):
 
 
 class RecoveryData(Data):
-    """A point-in-time recovery. A restored server that replicates from one of the `addresses` as
-    `user` sees the binary log only up to `end`.
+    """A point-in-time recovery. A server restored from a backup replicates from one of the
+    `addresses` as the temporary `user`, and receives the binary log only up to the stop position
+    `end`.
     """
 
     name: str
@@ -944,8 +964,8 @@ class NewRecoveryData(RecoveryData):
 
 
 class PeerTlsData(Data):
-    """The state of TLS between members: whether certificates are `required`, and which members are
-    still `without` a certificate.
+    """The state of TLS between cluster nodes: whether certificates are `required`, and the names of
+    the nodes that are still `without` one.
     """
 
     required: bool
@@ -953,10 +973,11 @@ class PeerTlsData(Data):
 
 
 class CertificateData(Data):
-    """A certificate of this node. `use` is admin, peer, server or source.
+    """A TLS certificate that this node uses. `use` is `admin` (admin API), `peer` (other nodes),
+    `server` (replicas) or `source`.
 
-    `file` is null for a certificate that the cluster renews. `problem` says why the certificate, or
-    the files that should replace it, cannot be used.
+    `file` is null if the cluster generates and renews the certificate itself. `problem` says why
+    the certificate, or the files meant to replace it, cannot be used.
     """
 
     use: str
@@ -966,11 +987,11 @@ class CertificateData(Data):
 
 
 class AuthorityData(Data):
-    """The cluster's certificate authority: the SHA-256 of its public key, and its certificates
-    (PEM).
+    """The cluster's own certificate authority (CA). `fingerprint` is the SHA-256 of the CA's public
+    key, and `certificate` is in PEM format.
 
-    `former` holds the certificates of earlier authorities, newest first. `identity` is a random
-    value that survives key changes; it is null in a cluster that has not generated one yet.
+    `former` holds the certificates of earlier CAs, newest first. `identity` is a random value that
+    stays the same when the CA's key changes; it is null until the cluster has generated it.
     """
 
     fingerprint: str
@@ -1072,7 +1093,9 @@ class RotatedAuthorityData(BaseModel):
 
 
 class IssuedCertificateData(BaseModel):
-    """A client's certificate (PEM)."""
+    """A TLS client certificate (PEM) that the cluster's certificate authority has just issued, with
+    its common name and expiry time.
+    """
 
     name: str
     certificate: str
@@ -1080,11 +1103,11 @@ class IssuedCertificateData(BaseModel):
 
 
 class ClientCertificateData(BaseModel):
-    """The state of the client certificates that were issued to one name.
+    """The status of the TLS client certificates that the cluster has issued for one common name.
 
     `expires` is null if no certificate is valid. `outdated` is true if the next rotation of the
-    authority will invalidate the certificates. Certificates issued before the time `revoked` are
-    refused.
+    cluster's certificate authority will invalidate the certificates. Certificates issued before the
+    time `revoked` are refused.
     """
 
     name: str
@@ -1094,7 +1117,9 @@ class ClientCertificateData(BaseModel):
 
 
 class Reply(BaseModel, Generic[T]):
-    """The envelope of every successful reply."""
+    """The JSON body of every successful admin API reply: the message `success`, and the result in
+    `data`.
+    """
 
     model_config = ConfigDict(defer_build=True)
 

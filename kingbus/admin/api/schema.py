@@ -49,10 +49,11 @@ from kingbus.texts import UUID, make_regex_validator
 USER_CHARACTERS_MAX = 32
 PASSWORD_CHARACTERS_MAX = 256
 CHANNEL_CHARACTERS_MAX = 32
-# This limits the candidate addresses of one source, because a longer list is probably a mistake.
+# The maximum number of server addresses that can be configured for one replication source. A longer
+# list is probably an input error.
 ADDRESSES_MAX = 16
-# This limits the recorded scheduled events (CREATE EVENT) of one source, because every record of a
-# source change in the Raft log includes them.
+# The maximum number of MySQL scheduled events (CREATE EVENT) that are saved for a failover. The
+# list is limited because it is written to the Raft log again with every change of the source.
 EVENTS_MAX = 2000
 REPLICAS_MAX = 100  # This limits how many replicas one request compares as failover candidates.
 # This limit keeps a GTID set well within a request body, which has at most 1 MiB.
@@ -76,10 +77,10 @@ def time_text(seconds: float | None) -> str | None:
 
 
 def _validate_host_port(value: object, info: ValidationInfo, *, listens: bool = False) -> str:
-    """Validate and normalise a `host:port` value.
+    """Validate a `host:port` value and return it in normal form, or raise ValueError.
 
-    The validation context, if any, lists addresses that are already stored. Their host names are
-    not checked again.
+    The host name is not checked if the Pydantic validation context lists the value as an address
+    that the cluster has already saved.
     """
     if not isinstance(value, str):
         raise ValueError("must be host:port")  # noqa: TRY004 - pydantic collects ValueErrors
@@ -138,7 +139,9 @@ _LIST_VALIDATOR = BeforeValidator(parse_list)
 
 
 class Body(BaseModel):
-    """A request's body. Unknown fields are errors, so that mistakes are noticed."""
+    """The base class of admin API request bodies. Unknown fields are rejected, so that a misspelled
+    field is not silently ignored.
+    """
 
     model_config = ConfigDict(extra="forbid", hide_input_in_errors=True)
 
@@ -153,14 +156,14 @@ class Body(BaseModel):
 
 
 class AddMember(Body):
-    """A request to add a member. Start the new node with `initial-cluster-state: existing`
-    afterwards.
+    """A request to add a node to the Raft cluster. Start the new node with `initial-cluster-state:
+    existing` afterwards.
 
-    The member becomes a voter if that is safe; with `promote` it is a learner until it has caught
-    up. With `dial_back` the leader first connects to `peer_url`, where the joining node must answer
+    The node becomes a voter if that is safe; with `promote` it is a learner until it has caught up.
+    With `dial_back` the leader first connects to `peer_url`, where the joining node must answer
     with that token. The host of `peer_url` may then be a wildcard, which stands for the address
-    that the request comes from. `key_id` names the cluster key that the node is configured with;
-    the request is refused if the cluster uses another key.
+    that the request comes from. `key_id` identifies the node's encryption key; the request is
+    refused if the cluster uses another key.
     """
 
     name: Annotated[str, Field(min_length=1, max_length=64)]
@@ -239,8 +242,8 @@ class NameMember(Body):
 
 
 class RemoveMember(NameMember):
-    """A request to remove a member. If `id` is given, the name may meanwhile belong to another
-    member.
+    """A request to remove a node from the cluster. `id` identifies the exact member, because its
+    name may since have been given to a replacement node.
     """
 
     peer_url: StoredUrl | None = None
@@ -285,13 +288,17 @@ class ChangedTls(Body):
 
 
 class OfChannel(Body):
-    """A request that concerns one channel. The default channel's name is empty."""
+    """The base class of requests that apply to one replication channel. An empty `channel` means
+    the default channel.
+    """
 
     channel: Annotated[str, Field(max_length=CHANNEL_CHARACTERS_MAX)] = ""
 
 
 class AddChannel(Body):
-    """A request to add a channel for another source."""
+    """A request to add a replication channel, so that the cluster can relay the binary log of an
+    additional source server.
+    """
 
     name: Annotated[
         str,
@@ -300,17 +307,18 @@ class AddChannel(Body):
 
 
 class RemoveChannel(AddChannel):
-    """A request to remove a channel. With `force`, the channel is removed even if replicas are
-    attached.
+    """A request to remove a replication channel with its binlog files. With `force`, the channel is
+    removed even if replicas are still connected to it.
     """
 
     force: bool = False
 
 
 class BindUser(Body):
-    """A request to restrict a user to one channel.
+    """A request to restrict the account `user` to the replication channel `name`.
 
-    If `name` is empty, the user reads the channel of the port to which the user connects.
+    An empty `name` lifts the restriction: the account then reads whichever channel is served on the
+    port that it connects to.
     """
 
     user: Annotated[str, Field(min_length=1, max_length=USER_CHARACTERS_MAX)]
@@ -395,9 +403,9 @@ class CreateUser(CaptureOptions, OfChannel):
 
 
 class NameUser(OfChannel):
-    """A request that identifies a user by name or as `name@host`.
+    """A request that identifies a user account by name or as `name@host`.
 
-    If a channel is given, the user must be bound to that channel.
+    If a replication channel is given, the account must be restricted to that channel.
     """
 
     name: Annotated[str, Field(min_length=1, max_length=_ACCOUNT_CHARACTERS_MAX)]
@@ -405,10 +413,10 @@ class NameUser(OfChannel):
 
 
 class ChangeUser(CaptureOptions, NameUser):
-    """A request to change a user. Omitted fields keep their values.
+    """A request to change an account. Omitted fields keep their values.
 
-    `new_password` asks for a random password. `all_tables` removes `tables`, and `no_queries`
-    removes `queries_as`.
+    `new_password` generates a random password. `all_tables` removes the account's table filter
+    (`tables`), and `no_queries` stops forwarding its SQL queries to the source (`queries_as`).
     """
 
     role: RoleName | None = None
@@ -434,7 +442,9 @@ class ChangeUser(CaptureOptions, NameUser):
 
 
 class SourceSettings(OfChannel):
-    """The settings of a source, except TLS."""
+    """The settings with which the relay connects to its source server and replicates from it.
+    Subclasses add the TLS settings.
+    """
 
     mysql_addr: HostPort | None = None
     mysql_addrs: Annotated[list[HostPort], Field(max_length=ADDRESSES_MAX), _LIST_VALIDATOR] = []
@@ -461,13 +471,17 @@ class SourceSettings(OfChannel):
 
     @property
     def addresses(self) -> list[str]:
-        """The candidate addresses in order, without duplicates."""
+        """The addresses of all servers that may act as the source: `mysql_addr` first, then
+        `mysql_addrs`, without duplicates.
+        """
         first = [self.mysql_addr] if self.mysql_addr is not None else []
         return list(dict.fromkeys([*first, *self.mysql_addrs]))
 
 
 class StartSource(SourceSettings):
-    """A request to start replicating from a source. An empty body starts the stored source."""
+    """A request to start replicating from a source server. If the body is empty, the previously
+    saved connection settings are used.
+    """
 
     tls: SourceTls | None = None
 
@@ -481,10 +495,10 @@ class ChangeStoredSource(SourceSettings):
 
 
 class RotateKey(Body):
-    """A request to replace the cluster key.
+    """A request to replace the cluster key, which encrypts stored passwords.
 
     `key_id` names the key to replace; if the cluster no longer uses that key, nothing changes. With
-    `force`, the key is replaced even if this invalidates client certificates.
+    `force`, the key is replaced even if this invalidates TLS client certificates.
     """
 
     key_id: Annotated[str, Field(pattern=r"^[0-9a-f]{0,64}$")] = ""
@@ -526,14 +540,14 @@ class RevokeCertificate(Body):
 
 
 class SourcePassword(OfChannel):
-    """A new password for the stored source's user."""
+    """A request to update the saved password with which the relay logs in to its source server."""
 
     mysql_password: Annotated[str, Field(max_length=PASSWORD_CHARACTERS_MAX)]
 
 
 class ChangeSource(Body):
-    """An internal request between members to change the stored source. A null field keeps its
-    value.
+    """The settings of a CHANGE REPLICATION SOURCE TO statement, as a node forwards them to the Raft
+    leader. A null field keeps its saved value.
     """
 
     host: Annotated[str | None, Field(max_length=255)] = None
@@ -548,8 +562,8 @@ class ChangeSource(Body):
 
 
 class ChangedUser(Body):
-    """A user in an internal request between members, with base64 verifiers if the password is
-    set.
+    """One account in a statement such as CREATE USER or ALTER USER that a node forwards to the Raft
+    leader. If the statement sets a password, the password's hashes are included in base64.
     """
 
     name: Annotated[str, Field(min_length=1, max_length=USER_CHARACTERS_MAX)]
@@ -578,16 +592,16 @@ class Require(Body):
 
 
 class ChangeUsers(Body):
-    """An internal request between members to change the cluster's users; see
-    `sql.administration`.
+    """An account statement (CREATE USER, ALTER USER, DROP USER, GRANT or REVOKE) that a node
+    forwards to the Raft leader. See `sql.administration`.
     """
 
     action: Literal["create", "password", "drop", "grant", "revoke"]
     users: Annotated[list[ChangedUser], Field(min_length=1)]
     rights: list[str] = []
     only_rights: list[str] | None = None
-    """The complete list of rights that the users have after the change. This applies to the actions
-    `create` and `password`.
+    """If not null, the list that replaces all rights of the affected accounts. It applies to the
+    actions `create` and `password`.
     """
     lenient: StrictBool = False
     require: Require | None = None
@@ -600,13 +614,14 @@ class ChangeUsers(Body):
     This applies to the actions `create` and `password`.
     """
     queries: str | None = None
-    """The account on the source that runs the users' queries after the change, as a `SourceAccount`
-    in base64, or empty for none. This applies to the actions `create` and `password`.
+    """The new `--queries-as` account, under which the users' SQL queries are forwarded to the
+    source: a base64-encoded `SourceAccount`, or empty to stop forwarding. It applies to the actions
+    `create` and `password`.
     """
     has_wildcards: StrictBool = False
-    """Set if `tables` has wildcards or exclusions, so that a leader of 0.4.0 refuses the request.
-
-    Such a leader would store the patterns unchecked, but refuses a field that it does not know.
+    """True if the patterns in `tables` contain wildcards or exclusions. The field exists so that a
+    leader running kingbus 0.4.0 rejects the request for its unknown field, instead of storing
+    patterns that it cannot check.
     """
 
     @property
@@ -683,7 +698,9 @@ class ScheduledEvent(Body):
 
 
 class Schedule(Body):
-    """Whether a source's event scheduler is on, and its enabled events."""
+    """Whether the MySQL event scheduler is running on the source server, and which scheduled events
+    (CREATE EVENT) are enabled there.
+    """
 
     is_on: bool
     events: Annotated[list[ScheduledEvent], Field(max_length=EVENTS_MAX)]
@@ -701,9 +718,11 @@ class AdvancePromotion(OfChannel):
 
 
 class ExpectGuard(OfChannel):
-    """A request to record whether a guard (the automatic failover process) is expected to run.
+    """A request to record whether an automatic failover process (guard) should be running, so that
+    its absence is reported.
 
-    `schedule` describes the scheduled events of the server at `source`.
+    `schedule` lists the MySQL scheduled events of the server at `source`, which are enabled on the
+    new source after a failover.
     """
 
     is_guarded: bool
@@ -712,8 +731,9 @@ class ExpectGuard(OfChannel):
 
 
 class UnsafeCommits(OfChannel):
-    """A report that the source at this address may confirm commits which the relay lacks, with the
-    reason. Automatic failover is then suspended.
+    """A report that the server `source` may acknowledge commits to clients before the relay has
+    received them, and why. Automatic failover is then suspended, because it could lose those
+    commits.
     """
 
     source: Annotated[str, Field(min_length=1, max_length=300)]
@@ -737,23 +757,27 @@ class GuardReport(OfChannel):
 
 
 class ListInstances(OfChannel):
-    """An internal request between members to list the recorded database servers.
+    """A request to the Raft leader to list the database servers that the cluster tracks for
+    failover.
 
-    With `compare`, the leader first logs in to every server.
+    With `compare`, the leader first logs in to every server to compare its transactions with the
+    relay's.
     """
 
     compare: bool = True
 
 
 class NameInstance(OfChannel):
-    """A request that identifies a recorded database server by its address."""
+    """A request that names, by address, one of the database servers that the cluster tracks for
+    failover.
+    """
 
     address: HostPort
 
 
 class ApproveInstance(NameInstance):
-    """A request to allow guards (the automatic failover processes) to log in at an address. The
-    server need not be recorded yet.
+    """A request to allow the automatic failover processes (guards) to log in to the database server
+    at this address, even if the cluster does not track that server yet.
     """
 
 
@@ -847,8 +871,8 @@ class Maintenance(OfChannel):
 
 
 class ExplainChoice(OfChannel):
-    """A guard's explanation, in sentences, of why it promotes `candidate` and why it rejected each
-    other server.
+    """A report from the automatic failover process (guard) that explains why it promotes the
+    replica `candidate` to source, and why it rejected each other server.
     """
 
     candidate: Annotated[str, Field(max_length=300)]
@@ -910,8 +934,8 @@ class LeftOut(OfChannel):
     server_uuid: Annotated[str, Field(pattern=r"^[0-9A-Za-z-]{1,64}$")]
     gtid_set: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)]
     only: Tables | None = None
-    """The only tables that the server restores, or null for all tables. A server with only some
-    tables cannot become the source.
+    """If the point-in-time recovery restores only some tables, their patterns; otherwise null. A
+    server with only some tables can never become the source.
     """
     since: Annotated[str, Field(max_length=GTID_SET_CHARACTERS_MAX)] = ""
     """For a recovery of only some tables: the restored server's executed GTID set at the moment
@@ -928,15 +952,17 @@ class NameServer(OfChannel):
 
 
 class FilteredReplica(NameServer):
-    """An internal report between members that a server replicates as a user who sees only some
-    tables.
+    """A report from one node to the Raft leader that a replica has connected as a user who is
+    limited by `--tables`. Such a replica has incomplete data and must not become the source.
     """
 
     user: Annotated[str, Field(min_length=1)]
 
 
 class ForgetCandidate(OfChannel):
-    """A request to remove an address from the source's candidates."""
+    """A request to remove an address from the list of servers that the relay may use as its
+    replication source.
+    """
 
     mysql_addr: HostPort
 
@@ -951,9 +977,8 @@ BackupName = Annotated[str, BeforeValidator(_validate_backup_name)]
 
 
 class NoteBackup(Body):
-    """A request to register a backup and the GTID set that it contains.
-
-    A registered backup of the same name is replaced.
+    """A request to register a database backup with its GTID set, so that the archive keeps the
+    binlog files needed to roll it forward. A registered backup of the same name is replaced.
     """
 
     name: BackupName
@@ -969,16 +994,19 @@ class ForgetBackup(Body):
 
 
 class ForgetReplica(OfChannel):
-    """A request to forget a replica that will not return, identified by its uuid."""
+    """A request to stop tracking a permanently disconnected replica, identified by its server
+    UUID.
+    """
 
     uuid: Annotated[str, Field(min_length=1, max_length=255)]
 
 
 class CreateToken(Body):
-    """A request for a token with which one node may join within `ttl` seconds.
+    """A request for a one-time token with which a new node can join the cluster within `ttl`
+    seconds.
 
-    A client that has created the secret itself sends the secret's SHA-256 hash. Otherwise the node
-    creates a secret, and the reply contains the whole token.
+    A client that has generated the token's secret itself sends the secret's SHA-256 hash. Otherwise
+    the node generates the secret, and the reply contains the whole token.
     """
 
     learner: StrictBool = False
@@ -1013,8 +1041,8 @@ class AdmitMember(Body):
 
 
 class VerifyArchivedFile(Body):
-    """A request to verify one part of an archived file. `chunk` is the previous reply's
-    `next_chunk`.
+    """A request to verify the checksums of one part of an archived binlog file. To continue with
+    the next part, set `chunk` to the previous reply's `next_chunk`.
     """
 
     file: Annotated[str, Field(min_length=1, max_length=512)]
@@ -1022,9 +1050,10 @@ class VerifyArchivedFile(Body):
 
 
 class StartServer(OfChannel):
-    """A request to start the listener for replicas on the node that receives the request.
+    """A request to open the port for replicas at `addr` on the node that receives the request, with
+    an account (`user`, `password`) for the replicas.
 
-    With `admin`, the user may also run PURGE and KILL.
+    With `admin`, that account may also run PURGE and KILL.
     """
 
     addr: ListenAddress
@@ -1053,8 +1082,8 @@ class BeginRecovery(OfChannel):
     without: list[Annotated[str, AfterValidator(_validate_gtid_set)]] = Field(
         default_factory=list, max_length=SKIPPED_INDIVIDUALLY_MAX
     )
-    """The GTID sets of the transactions that the restored server skips by itself, although the
-    relay's binary log has them.
+    """The GTID sets of the transactions that this point-in-time recovery skips, such as an
+    accidental DELETE.
     """
     empties: StrictBool = False
     """For MariaDB: whether the relay replaces the transactions listed in `without` by empty
@@ -1083,7 +1112,7 @@ class BeginRecovery(OfChannel):
 
 
 class NameRecovery(Body):
-    """A request that identifies a recovery by its name."""
+    """A request that identifies a running point-in-time recovery by its name."""
 
     name: Annotated[str, Field(min_length=1, max_length=USER_CHARACTERS_MAX)]
 

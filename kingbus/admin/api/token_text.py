@@ -30,15 +30,17 @@ class MalformedTokenError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TokenText:
-    """The parts of a join token."""
+    """A parsed join token, with which a new node joins the cluster: the fingerprint of the
+    cluster's certificate authority, and a one-time secret.
+    """
 
     fingerprint: str
     secret: Secret = field(repr=False)
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse a join token. Raises MalformedTokenError, whose message does not reveal the
-        text.
+        """Parse the text of a cluster join token (`kbjoin1_FINGERPRINT_SECRET`). Raises
+        MalformedTokenError, whose message omits the text because it may contain the secret.
         """
         found = _JOIN_TOKEN_PATTERN.fullmatch(text.strip())
         if found is None:
@@ -52,7 +54,7 @@ class TokenText:
 
     @property
     def id(self) -> str:
-        """The token's name, which reveals nothing about the secret."""
+        """The join token's public id: the first digits of the hash of its secret."""
         return id_of(hash_of(self.secret))
 
     def reveal(self) -> str:
@@ -61,7 +63,7 @@ class TokenText:
 
 
 def new_secret() -> Secret:
-    """Generate a random secret for a new token."""
+    """Generate the random secret of a new token for joining the cluster."""
     return Secret(secrets.token_hex(SECRET_BYTES))
 
 
@@ -73,5 +75,5 @@ def hash_of(secret: Secret) -> str:
 
 
 def id_of(secret_hash: str) -> str:
-    """Return the id of the token whose secret has this hash."""
+    """Return a join token's public id, which is the first 8 digits of the hash of its secret."""
     return secret_hash[:ID_DIGITS]

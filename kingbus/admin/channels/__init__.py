@@ -1,11 +1,8 @@
-"""Operations on channels: their sources and their listeners.
+"""Admin operations for replication channels, each of which relays the binary log of one source
+server.
 
-| module | contains |
-|---|---|
-| `channel` | what the admin API needs of a running channel |
-| `changes` | listing, adding and removing channels |
-| `source` | the leader's operations on a source |
-| `source_change`, `source_gaps` | changing the source, and accepting a gap in its history |
-| `leader_status`, `source_status`, `source_report` | what other members ask the leader about it |
-| `servers`, `listener` | the routes for this node's listeners, and the control of one |
+`changes` adds and removes channels, and `channel` defines their interface. `source`,
+`source_change` and `source_gaps` configure and repair replication from the source. `leader_status`,
+`source_status` and `source_report` report on it. `servers` and `listener` control the ports to
+which replicas connect.
 """

@@ -1,4 +1,6 @@
-"""The cluster's channels: listing, adding and removing them, and binding users to them."""
+"""The admin API operations that list, add and remove replication channels (one per source server),
+and that restrict an account to one channel.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -28,11 +30,13 @@ from kingbus.state.contents import copy_protobuf_message
 from kingbus.texts import and_more_suffix
 
 REPLICA_DETACH_WAIT_SECONDS: Final = 2.0
-"""How long a channel's removal waits for replicas to detach, because a replica that was just
-stopped may still be listed for a moment.
+"""Before refusing to remove a replication channel because replicas are connected, wait this long
+for them to disappear. A replica that was just stopped may still be listed for a moment.
 """
 LISTED_REPLICAS_MAX: Final = 3
-"""The most replicas that an error message lists by name."""
+"""The maximum number of connected replicas that are named in the error which refuses to remove
+their replication channel.
+"""
 
 _log = get_logger("admin")
 
@@ -61,8 +65,8 @@ class ChannelOperations:
         self._served = channels
         self._purger = purger
         self._users = users
-        # The lock serializes channel changes, so that two requests cannot both decide on the same
-        # state.
+        # Add or remove only one replication channel at a time, so that two concurrent requests
+        # cannot, for example, pick the same channel number.
         self._lock = trio.Lock()
 
     def names(self) -> list[str]:
@@ -85,8 +89,8 @@ class ChannelOperations:
         build_reply_method=list_channels,
     )
     async def add(self, request: schema.AddChannel) -> list[dict[str, Any]]:
-        """Add a channel. An existing channel is not an error, because an earlier attempt may have
-        added it.
+        """Add a replication channel, and return the list of channels. Succeed also if the channel
+        already exists, so that the request can be retried safely.
         """
         name = request.name
         async with self._lock:
@@ -166,9 +170,11 @@ class ChannelOperations:
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
     async def remove(self, request: schema.RemoveChannel) -> list[dict[str, Any]]:
-        """Remove a channel with everything that belongs to it, on all members.
+        """Remove a replication channel with its source settings, binlog files, ports and accounts
+        on all nodes.
 
-        Raises NotFoundError, and ConflictError while replicas are attached, unless forced.
+        Raises NotFoundError for an unknown channel, and ConflictError if replicas are connected and
+        `force` is not set.
         """
         name = request.name
         async with self._lock:

@@ -1,6 +1,5 @@
-"""The interface through which the admin API uses a running channel.
-
-The implementation belongs to the daemon. This layer must not depend on the daemon.
+"""The protocol through which the admin API accesses a running replication channel. The daemon
+package implements it, so that the admin package need not import the daemon.
 """
 
 from collections.abc import Awaitable, Sequence

@@ -16,8 +16,8 @@ from kingbus.source.receiver import BinlogReceiver
 
 SOURCE_STATUS_PATH: Final = "/binlog/syncer/status"
 BODY_WITHOUT_GTID_SETS: Final = {"gtids": False}
-"""The request body with which a member asks for `SOURCE_STATUS_PATH` without GTID sets, which may
-be too long for a call between members.
+"""The body with which a node asks the Raft leader for the replication status without GTID sets,
+which could exceed the size limit of a call between nodes.
 """
 
 
@@ -35,8 +35,8 @@ class LeaderSourceStatusReporter:
 
     @LeaderCall("GET", SOURCE_STATUS_PATH)
     async def status(self, body: object) -> dict[str, Any]:
-        """Return the status of replication from the source, with the problems of the recorded
-        database servers and of the guards (the automatic failover processes).
+        """Return the status of replication from the source server, including any problems of the
+        database servers that are tracked for failover, and of automatic failover itself.
         """
         state, status = self.relay.state, self.receiver.status()
         with_sets = body != BODY_WITHOUT_GTID_SETS

@@ -40,7 +40,9 @@ _log = get_logger("admin")
 
 
 LISTENER_USERS_MAX: Final = 15
-"""The most users that a node's listener for replicas keeps from earlier `server start` commands."""
+"""Each `kingbus server start` with a new user name keeps the earlier accounts, because replicas may
+still use them. This limits how many earlier accounts one node keeps.
+"""
 
 
 class ListenerControl:
@@ -77,8 +79,8 @@ class ListenerControl:
         self._state = state
         self._store = store
         self._runner = runner
-        # The lock makes binding the port and storing the configuration one step, so that
-        # `reconcile` cannot close the port in between.
+        # Hold this lock from binding the port until its configuration is in the Raft log. Otherwise
+        # `reconcile` could close the port because the Raft log does not mention it yet.
         self._lock = trio.Lock()
         self._pending: ServerConfig | None = None
         self._has_ended = False
@@ -86,23 +88,25 @@ class ListenerControl:
 
     @property
     def is_running(self) -> bool:
-        """Whether the listener accepts connections."""
+        """Whether this node's port for replicas is open."""
         return self._server.is_running
 
     @property
     def address(self) -> Address | None:
-        """The listener's address, with the port that was actually bound."""
+        """The address on which this node accepts replicas, with the port number that was actually
+        bound.
+        """
         return self._server.address
 
     @property
     def source_access(self) -> SourceAccess | None:
-        """The object through which users with `--queries-as` have their statements forwarded to the
-        source, or None if this node forwards none.
+        """The connector that forwards the SQL queries of `--queries-as` accounts to the source
+        server, or None if this node does not forward queries.
         """
         return self._server.source_access
 
     def replicas(self) -> Sequence[ReplicaStatus]:
-        """List the attached replicas."""
+        """List the replicas that are currently connected to this port."""
         return list(self._server.replicas())
 
     @property
@@ -113,10 +117,11 @@ class ListenerControl:
         return self._state().servers.get(self._member_id)
 
     async def start(self, address: str, user: str, password: str, *, admin: bool = False) -> None:
-        """Bind the address, store the configuration, and begin to serve replicas.
+        """Open this node's port for replicas at `address`, and save the address and the account in
+        the Raft log.
 
-        Raises ConflictError if the address cannot be used, and passes on the errors of `store`.
-        After an error the listener is unchanged.
+        Raises ConflictError if the address cannot be bound, and passes on errors from writing to
+        the Raft log. After an error, the port is in its previous state.
         """
         requested = Address.parse(address)
         async with self._lock:
@@ -188,8 +193,9 @@ class ListenerControl:
         async with self._lock:
             stored = self.stored
             if stored is None or not stored.started:
-                # Update the users even though this listener is stopped, because users who are bound
-                # to this channel can still log in through the default channel's port.
+                # Update the accounts even though this port is closed, because accounts that are
+                # restricted to this replication channel can still log in through the default
+                # channel's port.
                 self.apply_users()
             if stored is None or self._has_ended:
                 return
@@ -206,8 +212,8 @@ class ListenerControl:
 
         Raises KingbusError if binding fails.
         """
-        # Check now whether a configuration is stored, because Raft log entries may arrive during
-        # the following steps.
+        # Check for a saved port configuration before the first `await`, because one may arrive
+        # through the Raft log in the meantime.
         is_first = self.stored is None
         async with self._lock:
             pending = await self._build_listener_config(str(address), user, password)
@@ -228,9 +234,11 @@ class ListenerControl:
             self._pending = pending
 
     async def change_password(self, name: str, password: str) -> None:
-        """Store another password for a user of this listener. Nothing else changes.
+        """Change the password of an account that `kingbus server start` created on this node, and
+        save it in the Raft log.
 
-        Raises NotFoundError if there is no such user, and BadRequestError for an unusable password.
+        Raises NotFoundError if there is no such account, and BadRequestError for an invalid
+        password.
         """
         async with self._lock:
             config = copy_protobuf_message(self.stored or ServerConfig())
@@ -240,8 +248,8 @@ class ListenerControl:
                     f"{name} is not a user that was created by `kingbus server start` on this node"
                 )
             made = await self._new_user(name, password, user.rights)
-            # Clear the new user's rights, because MergeFrom would append them to the existing
-            # rights.
+            # Clear the rights of the newly built record, because protobuf's MergeFrom would append
+            # them to the account's existing rights and duplicate them.
             made.ClearField("rights")
             user.MergeFrom(made)
             await self._store(config)
@@ -335,7 +343,9 @@ class ListenerControl:
             raise BadRequestError(f"password: {error}") from error
 
     def find_listener_user(self, name: str) -> User | None:
-        """Return the stored user of this name that the listener was started with, or None."""
+        """Return the account of this name that `kingbus server start` created on this node, or
+        None.
+        """
         users = self.stored.users if self.stored is not None else ()
         return next((each for each in users if each.name == name), None)
 
@@ -348,14 +358,14 @@ class ListenerControl:
         return config.users if config is not None else ()
 
     def apply_users(self) -> None:
-        """Update the accounts that the binlog server accepts, from the users that the Raft log
-        currently has.
+        """Reload the accounts that may log in at this node's port for replicas from the Raft
+        log.
         """
         self._apply_merged_users(self.node_local_users)
 
     def apply_users_if_changed(self) -> None:
-        """Update the binlog server's accounts if the stored users have changed, so that a login
-        need not wait for the next `reconcile`.
+        """Reload the accounts that may log in if they have changed in the Raft log, so that a new
+        or changed account works at once.
         """
         users, own = self._applied
         # While another task holds the lock to reconfigure the port, do not reload this node's local

@@ -89,7 +89,9 @@ class ReplicaPortOperations:
         error_statuses=CHANGE_ERROR_STATUSES,
     )
     async def start(self, request: schema.StartServer, call: HttpRequestContext) -> str:
-        """Bind the listener's port on this node, and then replicate the configuration."""
+        """Open this node's port for replicas, and save its address and account in the Raft log so
+        that it reopens after a restart.
+        """
         await self._check_listener_user_allowed(request, call.caller)
         check_no_listener_user_clash(self._relays.state.users.values(), request.user)
         listener = (await self._get_channel_after_catch_up(request.channel)).listener

@@ -101,7 +101,9 @@ def _failover_hint(body: Any) -> str:
 
 
 class SourceOperations:
-    """Starts, stops and changes the source of one channel."""
+    """The Raft leader's admin operations that start, stop and reconfigure replication from one
+    channel's source server.
+    """
 
     TAG = "source"
 
@@ -187,7 +189,9 @@ class SourceOperations:
         dials=_ADDRESS_FIELDS,
     )
     async def start(self, request: schema.StartSource) -> str:
-        """Check a source, and start replicating from it."""
+        """Test the login to the source server and its settings, save the connection settings, and
+        start replicating. An empty request uses the saved settings.
+        """
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             if not request.model_fields_set and stored is not None and stored.addresses:
@@ -210,8 +214,9 @@ class SourceOperations:
         dials=_ADDRESS_FIELDS,
     )
     async def store(self, request: schema.StartSource) -> str:
-        """Store a source's settings without starting replication. Return a warning if a node's
-        reserved disk space (`reserve-data-size`) is too small for the source's binlog files.
+        """Save the connection settings of a source server without starting replication. Return a
+        warning if a node's disk quota (`reserve-data-size`) is too small for the source's binlog
+        files.
         """
         return await self._store_stopped_source(lambda _stored: request)
 
@@ -226,7 +231,9 @@ class SourceOperations:
         dials=_ADDRESS_FIELDS,
     )
     async def change_stored(self, request: schema.ChangeStoredSource) -> str:
-        """Change some settings of the source; fields that are not given keep their values."""
+        """Update the saved settings for connecting to the source server. Omitted fields keep their
+        values. While replication runs, only `semi_sync` can be changed.
+        """
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
             given = request.model_fields_set - {"channel", "mysql_password"}
@@ -277,7 +284,8 @@ class SourceOperations:
         "PUT", STOP_SOURCE_PATH, role=Role.OPERATE, summary="Stop pulling", body_is_optional=True
     )
     async def stop(self, request: schema.OfChannel) -> str:
-        # Ignore the request, which only names the channel and has already been routed by it.
+        # The request contains only the replication channel's name, which the router has already
+        # used to select this object.
         del request
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
@@ -290,8 +298,8 @@ class SourceOperations:
 
     @LeaderCall("PUT", CHANGE_SOURCE_PATH)
     async def change(self, request: schema.ChangeSource) -> str:
-        """Change the stored source's settings. Settings that the request omits keep their
-        values.
+        """Apply a CHANGE REPLICATION SOURCE TO statement to the saved source settings; omitted
+        settings keep their values. Raises ConflictError while replication is running.
         """
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
@@ -451,16 +459,17 @@ class SourceOperations:
 
     @property
     def has_never_stored_source(self) -> bool:
-        """Whether no source has ever been configured for this channel. The empty record that marks
-        a trial restore does not count.
+        """Whether no source server has ever been configured for this replication channel. A test
+        restore from the binlog archive saves placeholder settings without an address, which do not
+        count.
         """
         stored = self._channel_log.state.source_config
         return stored is None or bool(stored.trial and not stored.addresses)
 
     @property
     def is_trial_restore(self) -> bool:
-        """Whether this cluster was restored from the archive as a trial, while the original cluster
-        may still replicate from the source. A trial must not take the original's place there.
+        """Whether this cluster was restored from the binlog archive only as a test. The original
+        cluster may then still replicate from the source, and this cluster must not displace it.
         """
         default = self._relays.state.source_config
         return self._begins_trial if default is None else bool(default.trial)
@@ -495,9 +504,9 @@ class SourceOperations:
         return is_open and state.flavor == MARIADB
 
     def _apply_trial_restore_limits(self, config: SourceConfig) -> SourceConfig:
-        """Return a copy of the configuration for storing. In a trial restore, the copy is marked as
-        a trial and semi-sync is off, so that the trial cannot stand in for the original cluster at
-        the source.
+        """Return a copy of the source settings for saving. If this cluster is only a test restore
+        from the binlog archive, mark the copy as such and turn semi-sync off, so that the test
+        cluster never acknowledges commits in place of the original cluster.
         """
         config, stored = copy_protobuf_message(config), self._channel_log.state.source_config
         if self.is_trial_restore:
@@ -538,8 +547,8 @@ class SourceOperations:
         mine.flavor = mine.flavor or other.flavor
         for each in (other, mine):
             each.ClearField("password")
-            # Ignore the channel number in the comparison, because both configurations belong to
-            # this channel.
+            # Ignore the channel number when comparing the two source configurations, because both
+            # belong to this replication channel.
             each.ClearField("channel")
             each.started = False
             each.tls.mode = each.tls.mode or "preferred"
@@ -549,8 +558,8 @@ class SourceOperations:
         stored = self._channel_log.state.source_config
         if stored is None or not stored.started or not self.is_stored(config, password):
             return False
-        # Do not count the state `error` as running, because starting the source again then means
-        # that the operator wants another attempt.
+        # If replication has stopped with an error, return false, so that a repeated start request
+        # triggers a new attempt.
         return self._receiver.status().status in {"running", "connecting"}
 
     def _build_config_from_request(self, request: schema.StartSource) -> tuple[SourceConfig, str]:
@@ -570,8 +579,8 @@ class SourceOperations:
         mode = request.mode or stored.mode or self._existing_replication_mode()
         start_from = request.start_from
         if not start_from and mode == (stored.mode or GTID_MODE):
-            # Keep the stored `start_from` only if the replication mode is unchanged, because GTID
-            # mode and position mode write it differently.
+            # Reuse the saved starting point only if the replication mode is unchanged, because it
+            # is a GTID set in GTID mode but a binlog file name in position mode.
             start_from = stored.start_from
         config = SourceConfig(
             addresses=request.addresses,
@@ -606,8 +615,8 @@ class SourceOperations:
         return config, self.stored.password() if password is None else password
 
     def _existing_replication_mode(self) -> str:
-        """Return the replication mode (GTID or position) in which the relay's binary log was begun.
-        The mode remains after the source is forgotten.
+        """Return whether the stored binary log was received by GTID or by file and position, with
+        GTID as the default. The mode persists even after the source settings are removed.
         """
         state = self._channel_log.state
         begun = "" if state.is_empty or state.source is None else state.source.mode
@@ -644,10 +653,11 @@ def _parse_request_gtid_set(text: str) -> GtidSet:
 
 
 def validate_start_from(start_from: str, mode: str) -> str:
-    """Validate and normalise `start_from`: `earliest`, `now` or a GTID set. Raises BadRequestError.
+    """Validate and normalise `start_from`, the point where replication from the source begins:
+    `earliest`, `now` or a GTID set. Raises BadRequestError.
 
-    In position mode the value may be a file name, which is checked later with the whole
-    configuration.
+    When replicating by position, the value may also be a binlog file name, which is validated
+    later.
     """
     word = start_from.strip().lower()
     if word in _START_FROM_WORDS:

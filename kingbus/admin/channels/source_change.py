@@ -1,7 +1,7 @@
-"""Changes some settings of a stored source and keeps the others.
+"""Merges a partial update into the saved connection settings of the source server.
 
-`apply_change_source_sql` is for CHANGE REPLICATION SOURCE, `merge_source_change` for the API and
-the command line.
+`apply_change_source_sql` handles CHANGE REPLICATION SOURCE TO, and `merge_source_change` handles
+the admin API and the command line.
 """
 
 from collections.abc import Iterator
@@ -22,9 +22,8 @@ DEFAULT_MYSQL_PORT = 3306
 def apply_change_source_sql(
     stored: SourceConfig | None, change: schema.ChangeSource
 ) -> schema.StartSource:
-    """Apply CHANGE REPLICATION SOURCE to the stored source and return all settings.
-
-    Raises BadRequestError.
+    """Merge the options of a CHANGE REPLICATION SOURCE TO statement into the saved source settings,
+    and return the complete settings. Raises BadRequestError if they are invalid.
     """
     with _as_bad_request():
         return _apply_sql_source_options(stored, change)
@@ -137,7 +136,8 @@ def _tls_settings_after_change(
             mode=stored.mode or "preferred", ca=stored.ca, cert=stored.cert, key=stored.key
         )
     ca = change.ssl_ca if change.ssl_ca is not None else stored.ca
-    # Naming certificate files implies that they should be used, unless TLS was switched off.
+    # The statement sets at least one TLS option. If SOURCE_SSL itself is omitted, use TLS unless
+    # the saved mode is `disabled`.
     is_on = change.ssl if change.ssl is not None else stored.mode != "disabled"
     verifies = change.ssl_verify
     if verifies is None:

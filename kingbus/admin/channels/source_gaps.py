@@ -1,9 +1,9 @@
-"""The operations with which an operator continues when the relay and the source have different
-transactions.
+"""Implements `kingbus source accept-gap` and `kingbus source give-up`, which resume replication
+when the relay and the source have different transactions.
 
-`accept_gap` continues without transactions that only a source had. `give_up_transactions` continues
-without transactions that only the relay has. Each takes exactly the GTID set that an error named,
-and checks the server again before any change.
+`accept_gap` skips transactions that the source purged before the relay received them.
+`give_up_transactions` accepts a source that lacks transactions which the relay has. Each needs
+exactly the GTID set from the replication error, and checks the server again first.
 """
 
 import contextlib
@@ -84,8 +84,8 @@ class GtidGapResolver:
         return list(found.values())
 
     async def _wake_waiting_receiver(self, stored: SourceConfig) -> None:
-        """Make the relay retry replication after an operator's decision, by storing the unchanged
-        source configuration again.
+        """Make stalled replication try again, by writing the unchanged source settings to the Raft
+        log. The replication task treats this write as a configuration change.
         """
         if stored.started and self._receiver.status().status != "running":
             await self._propose(Command(source_config=stored))
@@ -381,7 +381,9 @@ class GtidGapResolver:
     async def _first_server_with_gap(
         self, logins: list[SourceLoginParameters], gtids: GtidSet
     ) -> SourceInfo | None:
-        """Return one of these servers that has purged exactly this GTID set, or None."""
+        """Query the servers in `logins` concurrently. Return the first one whose purged
+        transactions that the relay still needs are exactly `gtids`, or None.
+        """
         state, found = self._relay.state, list[SourceInfo]()
 
         async def check(login: SourceLoginParameters, password: Secret) -> None:

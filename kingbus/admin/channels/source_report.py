@@ -31,8 +31,8 @@ query. The node that asked the leader waits 20 s.
 
 
 class Receiver(Protocol):
-    """The interface to the component that replicates from the source (`source.receiver.Receiver`),
-    limited to what this module uses.
+    """The methods of `BinlogReceiver`, which replicates from the source, that are needed to find
+    out which transactions the source has not delivered yet.
     """
 
     @property
@@ -85,7 +85,8 @@ class SourceReporter:
             newest = state.files[-1]
             if (newest.epoch, newest.name) == (state.epoch, skipped[0]):
                 report["skipped"] = [newest.ordinal, *skipped[1:]]
-        # Ignore the answer if a different server is now at the source's address.
+        # Use the server's GTIDs only if its UUID matches the known source's, because a different
+        # server may now be running at that address.
         if info is not None and _source_address_and_uuid(state)[1] in {
             "",
             info.server_uuid.lower(),
@@ -99,8 +100,8 @@ class SourceReporter:
         return report
 
     async def _get_source_info_since(self, moment: float) -> SourceInfo | None:
-        """Return source information that was read after `moment`, or None if the source does not
-        answer.
+        """Return the source server's GTID sets and settings as queried after the time `moment`,
+        reusing a concurrent caller's query if possible. Return None if the source does not answer.
         """
         with trio.move_on_after(SOURCE_REPORT_SECONDS_MAX):
             async with self._lock:

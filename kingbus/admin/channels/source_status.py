@@ -95,10 +95,11 @@ class SourceStatus:
         error_statuses=(404, 503),
     )
     async def primary(self, address: str, channel: ChannelName = "") -> str:
-        """Succeed only if the server at `address` is the source and accepts writes.
+        """Answer a load balancer's check: succeed only if the database server at `address` is the
+        current source and accepts writes.
 
-        Otherwise raise UnavailableError. The reason names no other server, because this route is
-        public.
+        Otherwise raise UnavailableError. The message names no other server, because this route
+        needs no credentials.
         """
         promotions = self._channel(channel).source.promotions
         found: dict[str, str] = {"address": "", "closed": ""}
@@ -164,8 +165,9 @@ class SourceStatus:
                 await self._compare_candidates_on_leader(body), replicas, channel
             )
         found: list[dict[str, Any]] = await self._compare_candidates_on_leader(body | {"to": to})
-        # Send `send_password` only when it is needed, because a leader of an earlier version
-        # refuses the field.
+        # Retry with `send_password` only if the leader withheld the replication password from this
+        # server. The field is not sent at first, because leaders of older kingbus versions reject
+        # it.
         if send_password and any(each.get("code") == PASSWORD_WITHHELD_CODE for each in found):
             found = await self._compare_candidates_on_leader(
                 body | {"to": to, "send_password": True}

@@ -1,9 +1,4 @@
-"""What the operations of all subjects share.
-
-| module | contains |
-|---|---|
-| `operation` | the record that describes an operation |
-| `proposals`, `catch_up` | changing the log, and waiting for it |
-| `views` | replies computed from the applied state |
-| `audit` | the audit log |
+"""Helpers that all admin API operations share: the decorators that define routes (`operation`),
+writing to and waiting for the Raft log (`proposals`, `catch_up`), building replies from the
+replicated state (`views`), and the audit log (`audit`).
 """

@@ -48,19 +48,22 @@ _ROUTINE_COMPARISON_FIELDS: Final = frozenset({"to", "accept_loss", "send_passwo
 QUEUED_AUDIT_LINES_MAX: Final = 1000
 AUDIT_LINES_PER_CALL: Final = 50
 AUDIT_STORE_SECONDS_MAX: Final = 2.0
-"""How long a reply waits for its audit line to be replicated."""
+"""The longest time that an admin request's reply is delayed while its audit log line is replicated
+to the other nodes.
+"""
 AUDIT_RETRY_SECONDS: Final = 5.0
 REPEATS_PER_MINUTE_MAX: Final = 10
-"""The most identical lines, or refusals of one caller, that are replicated per minute. Further
-lines are only written to the node's own log.
+"""The maximum number of identical audit lines, or of refused requests from one caller, that enter
+the cluster-wide audit log per minute. Further lines go only to the node's local log.
 """
 DAILY_REFUSALS_FRACTION_MAX: Final = 1 / 4
-"""The share of the audit log that one day's refusals may fill. With only a limit per minute,
-refusals could displace all changes within an hour.
+"""The fraction of the audit log's capacity that refused requests from the last 24 hours may occupy.
+Without this limit, a flood of refused requests could push all real changes out of the audit log
+within an hour.
 """
 CALLER_REFUSALS_FRACTION_MAX: Final = DAILY_REFUSALS_FRACTION_MAX / 2
-"""The share of the audit log that one caller's refusals may fill, so that they cannot crowd out
-others.
+"""The fraction of the audit log's capacity that one caller's refused requests may occupy, so that
+one caller cannot displace the entries of other callers.
 """
 _SECONDS_PER_MINUTE: Final = 60.0
 _DAY_MICROSECONDS: Final = 86_400 * 10**6
@@ -68,7 +71,7 @@ _AUDIT_VALUE_CHARACTERS_MAX: Final = 200
 _AUDIT_ACTION_CHARACTERS_MAX: Final = 500
 _DETAILS_CHARACTERS_MAX: Final = 1000
 _REASON_CHARACTERS_MAX: Final = 4096
-"""The maximum length of a refusal's reason in the node's own log."""
+"""The maximum length of the error text that is logged locally when an admin request is refused."""
 _SECRET_FIELD_NAME_PATTERN: Final = re.compile(
     r"pass|secret|token|key|credential|sha2|native", re.IGNORECASE
 )
@@ -80,8 +83,8 @@ _log = get_logger("audit")
 
 
 class LeaderAuditLogAppender:
-    """Runs on the leader, and appends the audit lines that all nodes send to the replicated audit
-    log.
+    """Runs on the Raft leader, receives the audit log lines of all nodes, and appends them to the
+    Raft log.
     """
 
     def __init__(self, *, node: RaftDriver, relays: RelayStateMachine) -> None:
@@ -91,8 +94,8 @@ class LeaderAuditLogAppender:
 
     @LeaderCall("POST", AUDIT_LINES_PATH)
     async def add(self, body: object) -> str:
-        """Replicate audit lines. Lines that are already stored are skipped, so repeating the call
-        is safe.
+        """Append the audit lines that a node has sent to the Raft log. Lines that are already
+        stored are skipped, so the node can safely resend them.
         """
         sent = unpacked(body, AuditLines())
         async with self._lock:
@@ -147,11 +150,12 @@ class AuditLogWriter:
         replicate: bool = True,
         is_limited: bool = True,
     ) -> None:
-        """Add a line to the audit log, and wait briefly until it is replicated.
+        """Write an admin request to the audit log, and wait briefly until the line is replicated to
+        the other nodes.
 
-        `refusal` is the reason if the change was refused. If `replicate` is false, the line is only
-        written to the node's own log. If `is_limited` is false, the limits on refusals do not
-        apply, and a refusal is kept like a change.
+        `refusal` is the error text if the request was refused. If `replicate` is false, the line
+        goes only to this node's local log. If `is_limited` is false, a refused request is exempt
+        from the stricter rate limits for refusals.
         """
         action, refusal = (
             mask_url_passwords(each, _REASON_CHARACTERS_MAX) for each in (action, refusal)
@@ -216,8 +220,8 @@ class AuditLogWriter:
                 nursery.cancel_scope.cancel()
 
     async def _cancel_on_shutdown(self, storing: trio.CancelScope) -> None:
-        """Cancel `storing` when the node stops, so that a client that removes this node still gets
-        its reply.
+        """Cancel the wait for audit log replication when this node shuts down, so that a client
+        which has just removed this node from the cluster still gets its reply.
         """
         await self._ended.wait()
         storing.cancel()
@@ -231,13 +235,15 @@ class AuditLogWriter:
                 _log.debug("the audit log cannot be replicated now", reason=str(error))
                 return
             for line in some:
-                # Remove the sent line only if it is still first, because a full queue drops its
-                # oldest lines by itself.
+                # Dequeue the sent audit line only if it is still at the front, because the bounded
+                # queue may have dropped it while we were sending.
                 if self._waiting and self._waiting[0] is line:
                     self._waiting.popleft()
 
     async def retry_queued_lines_until_stopped(self, stop: trio.Event) -> None:
-        """Retry the replication of queued lines regularly, until `stop` is set."""
+        """Periodically resend the audit lines that could not be delivered to the Raft leader, until
+        `stop` is set.
+        """
         while not stop.is_set():
             with trio.move_on_after(AUDIT_RETRY_SECONDS):
                 await stop.wait()
@@ -249,7 +255,8 @@ class AuditLogWriter:
         if not 0 <= now - self._minute < _SECONDS_PER_MINUTE:
             self._minute = now
             self._same.clear()
-        # Count refusals per caller only, because a caller could vary the action to evade the limit.
+        # Rate-limit refused requests per caller rather than per distinct request, because a caller
+        # could otherwise evade the limit by varying the request.
         kind = (who,) if is_refused else (who, action, details)
         self._same[kind] += 1
         return self._same[kind] > REPEATS_PER_MINUTE_MAX or (
@@ -257,10 +264,9 @@ class AuditLogWriter:
         )
 
     def _is_refusal_quota_used_up(self, who: str) -> bool:
-        """Return whether the last day's refusals, in total or from `who`, have filled their share
-        of the log.
-
-        The replicated lines are counted, so that the limits hold for all nodes together.
+        """Return whether refused requests from the last 24 hours, in total or from the caller
+        `who`, already occupy their allowed fraction of the audit log. The count covers the requests
+        to all nodes.
         """
         since = self._clock() * 1e6 - _DAY_MICROSECONDS
         lines = chain(self._held(), self._waiting)
@@ -329,8 +335,8 @@ def mask_url_passwords(text: str, longest: int) -> str:
 
 
 def _redact_value(value: Any, users: Collection[str], key: str = "") -> Any:
-    # Flags are not masked. In a query string `send_password` is text, but the audit log must still
-    # show whether the password was to be sent.
+    # Do not mask booleans, or the `send_password` flag (a string when it comes from a URL),
+    # although their names may look secret. The audit log must show their values.
     is_flag = isinstance(value, bool) or key == "send_password"
     if value and not is_flag and _SECRET_FIELD_NAME_PATTERN.search(key):
         return "***"

@@ -1,7 +1,8 @@
-"""Waits until this node has applied everything that the cluster has committed.
+"""Waits until this node has applied all committed Raft log entries, so that a request sees current
+data.
 
-A member that lags a little has slightly outdated accounts. A user who was just dropped can still
-see the cluster's status on such a member, but cannot change anything or read rows.
+Without this wait, a slightly lagging node has outdated accounts. A user who was just dropped can
+thus still view the cluster's status there, but cannot change anything or read row data.
 """
 
 from typing import Final

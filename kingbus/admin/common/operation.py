@@ -82,8 +82,8 @@ class RawReply:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AppliedState:
-    """The replicated state as the node that received a request has applied it: the membership, the
-    cluster-wide state, and the requested channel's state.
+    """A node's current copy of the Raft-replicated state: the cluster's members, the cluster-wide
+    settings, and the state of the replication channel that a request refers to.
     """
 
     cluster: Cluster
@@ -93,12 +93,12 @@ class AppliedState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LostReplyRetryRule:
-    """Says how to recognise success when a request is repeated because the leader's first reply was
-    lost.
+    """A rule for recognising that a request already succeeded, when it is resent because the Raft
+    leader's first reply was lost.
 
-    If the repeated request fails with the status `already_done_http_status`, and `is_done` finds
-    the requested result in the applied state, then the first request succeeded.
-    `build_success_reply` builds the reply in that case.
+    For example, a repeated DELETE fails with 404. If the status equals `already_done_http_status`
+    and `is_done` finds the intended result in the replicated state, the client gets the reply from
+    `build_success_reply` instead of the error.
     """
 
     already_done_http_status: int
@@ -112,7 +112,9 @@ def _raise_not_implemented(*_arguments: object) -> Any:
 
 @dataclass(frozen=True)
 class Operation:
-    """The base class of the decorators that describe an admin operation."""
+    """The base class of the decorators, such as `Route`, that expose a method as an admin operation
+    with an HTTP method and path.
+    """
 
     method: str
     path: str
@@ -120,12 +122,12 @@ class Operation:
     handler_method: Callable[..., Any] = _raise_not_implemented
     """The method that this decorator was applied to, which performs the operation."""
     get_handler_object: Callable[[str], object] = _raise_not_implemented
-    """Returns the object that performs the operation, given a channel's name. `operations_of_class`
-    sets this.
+    """A function that takes a replication channel's name and returns the object on which
+    `handler_method` is called. `operations_of_class` sets this field.
     """
     is_per_channel: bool = False
-    """Whether each channel has its own object that performs the operation. `operations_of_class`
-    sets this.
+    """Whether the handler's class has one instance per replication channel, rather than one per
+    node. `operations_of_class` sets this field.
     """
     tag: str = ""
     """The route's group in `/openapi.json`. The default is the `TAG` of the method's class."""
@@ -139,7 +141,9 @@ class Operation:
 
     @property
     def body(self) -> type[BaseModel] | None:
-        """The model of the request's body."""
+        """The Pydantic model of the request body, taken from the annotation of the handler's
+        `request` parameter, or None if there is no such parameter.
+        """
         request = method_parameters(self.handler_method).get("request")
         model: type[BaseModel] | None = None if request is None else request.annotation
         return model
@@ -147,7 +151,9 @@ class Operation:
 
 @dataclass(frozen=True, kw_only=True)
 class Route(Operation):
-    """A route of the HTTP API that the receiving node answers itself, with or without a leader."""
+    """A decorator that exposes a method as an admin API route. The node that receives the request
+    runs the method itself, even if there is no Raft leader.
+    """
 
     role: Role
     """The lowest role that may use the route."""
@@ -160,9 +166,8 @@ class Route(Operation):
     """The first part of the OpenAPI operation id. The default is the method's name."""
     body_is_optional: bool = False
     reply: Any = None
-    """The type of the reply's `data`, if the return annotation does not give it.
-
-    An asynchronous iterator of sequences is sent as one list.
+    """The type of the reply's `data` field, for handlers whose return annotation does not give it.
+    If the handler yields batches asynchronously, they are sent as one JSON list.
     """
     error_statuses: tuple[int, ...] = ()
     """The HTTP statuses with which the route may fail, apart from those that every route can
@@ -173,17 +178,17 @@ class Route(Operation):
     changes_nothing: bool = False
     """Set for a POST route that only reads."""
     reveals_no_channel_data: bool = False
-    """Set for a route that shows no channel's data, so that accounts bound to a channel may use
-    it.
+    """True if the route reveals nothing about any replication channel, so that accounts which are
+    restricted to one channel may call it too.
     """
     reveals_no_table_data: bool = False
-    """Set for a route that cannot reveal a table or a statement, not even in an error message.
-    Accounts that may see only some tables can use only such routes.
+    """True if the route cannot reveal table names or SQL statements, not even in an error message.
+    Accounts that are limited by `--tables` may call only such routes.
     """
     dials: tuple[str, ...] | None = None
-    """Set for a route that makes a node connect to a server. The value names the fields that take
-    the server's address, and is empty if only stored addresses are used. Such a request is audited
-    even if it changes nothing.
+    """For a route that makes a node connect to a database server: the names of the request fields
+    that hold the server's address, or an empty tuple if only saved addresses are used. None for
+    other routes. Such requests are audited even if they change nothing.
     """
     has_large_reply: bool = False
     """Whether the reply may be so large that it must be encoded in a thread."""
@@ -198,22 +203,26 @@ class Route(Operation):
 
     @property
     def reply_method(self) -> Callable[..., Any]:
-        """The method that returns the reply."""
+        """The method whose return value is sent to the HTTP client. For a plain route, this is the
+        decorated handler.
+        """
         return self.handler_method
 
 
 @dataclass(frozen=True, kw_only=True)
 class LeaderCall(Operation):
-    """An operation that the leader performs for a member. The result must be plain JSON."""
+    """A decorator for a method that runs on the Raft leader when another node forwards a request to
+    it. The method must return plain JSON data.
+    """
 
     needs_peer_port: bool = False
-    """Whether the operation needs the leader to have a port for other nodes, which a standalone
-    node lacks.
+    """Whether the operation is refused on a standalone node, which has no port for connections from
+    other cluster nodes.
     """
     retry_rule: LostReplyRetryRule | None = None
     hint_if_unknown: Callable[[Any], str] = lambda _body: ""
-    """A function that returns the hint to show if the leader's reply is lost and the outcome is
-    unknown. A request for which it returns a hint is not repeated automatically.
+    """A function of the request body that returns advice for the client if the Raft leader's reply
+    was lost. If it returns any text, the request is considered unsafe to resend automatically.
     """
 
     @property
@@ -224,18 +233,24 @@ class LeaderCall(Operation):
 
 @dataclass(frozen=True, kw_only=True)
 class LeaderRoute(Route, LeaderCall):
-    """A route of the HTTP API whose body is forwarded to the leader.
+    """A decorator for an admin API route whose handler runs on the Raft leader. Any node accepts
+    the request and forwards its body.
 
-    `prepare_request_method` and `build_reply_method` are methods of the same class, and run on the
-    node that received the request. They may take `request` and `call`. If the request to the leader
-    is not just the client's body, use a `Route` that forwards a `LeaderCall`.
+    `prepare_request_method` and `build_reply_method` are methods of the handler's class that run on
+    the receiving node, and may take `request` and `call`. If the leader needs more than the
+    client's body, use a `Route` that forwards to a `LeaderCall`.
     """
 
     error_statuses: tuple[int, ...] = CHANGE_ERROR_STATUSES
     prepare_request_method: Callable[..., Any] | None = None
-    """A method that turns the client's request into the request for the leader."""
+    """An optional method that runs on the receiving node, and converts the client's request before
+    it is forwarded to the Raft leader.
+    """
     build_reply_method: Callable[..., Any] | None = None
-    """A method that builds the reply for the client. It may also take the leader's `result`."""
+    """An optional method that runs on the receiving node after the Raft leader has handled the
+    request, and builds the client's reply. It gets the leader's return value if it has a `result`
+    parameter.
+    """
 
     @property
     def query(self) -> list[inspect.Parameter]:
@@ -272,8 +287,8 @@ def operations_of_class(
 
 
 def operations_of_objects(*subjects: object) -> Iterator[Operation]:
-    """Yield the admin operations that the decorated methods of these objects define. The objects
-    exist once per node, not once per channel.
+    """Yield the admin API operations defined by the decorated methods (such as `@Route`) of
+    `subjects`. Each object handles its operations for all replication channels.
     """
     for subject in subjects:
         yield from operations_of_class(type(subject), _same_object_for_all_channels(subject))

@@ -13,15 +13,18 @@ from kingbus.state.relay_state import RelayState
 async def propose(node: RaftDriver, cluster: RelayState, command: Command) -> None:
     """Append a command to the Raft log, and wait until this node has applied it.
 
-    `cluster` is the state that holds the members' versions. Raises UnavailableError while a member
-    is too old for the command, because that member would stop or ignore the command.
+    `cluster` is the replicated state that holds each node's kingbus version. Raises
+    UnavailableError if a node is too old for the command, because that node would crash on it or
+    ignore it.
     """
     require_command_version(node, cluster, version_needed(command))
     await propose_and_apply(node, command)
 
 
 def require_command_version(node: RaftDriver, cluster: RelayState, needed: int) -> None:
-    """Raise UnavailableError unless every member understands this version of commands."""
+    """Raise UnavailableError if any cluster node runs a kingbus version that is too old to apply
+    Raft log commands of the format version `needed`.
+    """
     late = [
         each.name
         for each in node.cluster

@@ -1,7 +1,5 @@
-"""Pure functions that build the admin API's replies, without I/O or waiting.
-
-Each function takes the applied state, or the status of another layer, and returns models from
-`replies`.
+"""Pure functions that convert the cluster's replicated state and the node's status objects into the
+admin API's reply models (`replies`).
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -40,9 +38,8 @@ if TYPE_CHECKING:
 def describe_channels(
     state: RelayState, held: Mapping[str, RelayState]
 ) -> list[replies.ChannelData]:
-    """Describe all channels, beginning with the default channel.
-
-    `held` maps channel names to their states. A channel that is missing there is shown as empty.
+    """Build the admin API's list of replication channels, default channel first. `held` maps
+    channel names to their states; a channel that is missing from `held` is shown as empty.
     """
     return [
         _describe_channel(name, number, held.get(name) or RelayState(channel=number))
@@ -53,8 +50,9 @@ def describe_channels(
 def describe_backups(
     noted: Sequence[tuple[str, Backup]], purged: GtidSet
 ) -> list[replies.BackupData]:
-    """Describe registered backups. `purged` is the GTID set that neither the log nor the archive
-    has.
+    """Build the admin API's list of registered database backups. A backup is `complete` if it
+    contains all of `purged`, the transactions that are no longer available from the relay or its
+    binlog archive.
     """
     return [
         replies.BackupData(
@@ -68,7 +66,9 @@ def describe_backups(
 
 
 def describe_join_token(token: JoinToken, now: float) -> replies.TokenData:
-    """Describe a join token as of the Unix time `now`."""
+    """Build the admin API's description of a cluster join token, whose state is `open`, `used` or
+    `expired` at the Unix time `now`.
+    """
     state = "used" if token.used_by else "expired" if token.expires <= now else "open"
     return replies.TokenData(
         id=token.id,
@@ -97,7 +97,7 @@ def _describe_channel(name: str, number: int, state: RelayState) -> replies.Chan
 
 
 def describe_members(cluster: Cluster, state: RelayState) -> list[replies.MemberData]:
-    """Describe all members, sorted by name."""
+    """Build the admin API's list of cluster nodes, sorted by name."""
     return [
         replies.MemberData(
             id=schema.member_id_text(member.id),
@@ -114,7 +114,9 @@ def describe_members(cluster: Cluster, state: RelayState) -> list[replies.Member
 def describe_members_with_status(
     cluster: Cluster, state: RelayState, status: "NodeStatus"
 ) -> list[replies.ClusterMemberData]:
-    """Describe all members, including which member leads and which members are up."""
+    """Build the admin API's list of cluster nodes, including whether each is up and whether it is
+    the Raft leader.
+    """
     leader = schema.member_id_text(status.leader_id)
     up = {schema.member_id_text(member_id) for member_id in status.up}
     return [
@@ -165,8 +167,8 @@ def describe_receiver_status(
     *,
     with_sets: bool,
 ) -> replies.SyncerStatusData:
-    """Build the API reply that describes replication from the source. Only the leader runs the
-    receiver and knows its progress.
+    """Build the admin API's status of replication from the source server. `receiver` is the status
+    of the replication task, which runs only on the Raft leader.
     """
     config = state.source_config
     addresses = list(config.addresses) if config is not None else []
@@ -201,8 +203,8 @@ def describe_receiver_status(
         clock_difference_seconds=None
         if receiver.clock_difference is None
         else round(receiver.clock_difference),
-        # Convert the source's binlog retention to the API's form. The receiver's value is negative
-        # if the source keeps no files, and 0 if it keeps them forever.
+        # Convert the source's binlog retention time. Internally, a negative value means "keeps no
+        # files" and 0 means "forever"; the API uses 0 and null for these cases.
         source_keeps_seconds=max(keeps, 0) if (keeps := receiver.source_keeps_seconds) else None,
         follows=(group_role_to_follow(config, source) or None) if config is not None else None,
         code=receiver.decision_code or None,
@@ -249,7 +251,9 @@ def describe_promotion(record: Promotion) -> replies.PromotionData:
 
 
 def describe_scheduled_events(holder: Promotion | SourceChoice) -> replies.ScheduleData | None:
-    """Describe a source's scheduled events, or return None if they are unknown."""
+    """Convert the saved list of the source's MySQL scheduled events (CREATE EVENT) to its admin API
+    model, or return None if no list was saved.
+    """
     if not holder.HasField("schedule"):
         return None
     describe_binlog_events = [
@@ -262,7 +266,9 @@ def describe_scheduled_events(holder: Promotion | SourceChoice) -> replies.Sched
 def describe_listener_status(
     state: RelayState, config: ServerConfig | None, *, running: bool
 ) -> replies.ServerStatusData:
-    """Describe this node's listener for replicas. The list of replicas is left empty."""
+    """Build the admin API's status of the port on which this node serves replicas. The caller fills
+    in the connected replicas (`slaves`).
+    """
     users = list(config.users) if config is not None else []
     return replies.ServerStatusData(
         status="running" if running else "stopped",
@@ -286,10 +292,10 @@ must fit into a reply of 1 MiB.
 def describe_failover_candidate(
     found: "PromotionAssessment", *, stored: Sequence[str], following: str
 ) -> replies.CandidateData:
-    """Describe a candidate for the next source.
+    """Build the admin API's assessment of a database server as a failover target.
 
-    `stored` lists the configured addresses, and `following` is the address that a failover would
-    choose.
+    `stored` lists the configured source addresses, and `following` is the address that a failover
+    would choose by default.
     """
     sets = [str(found.missing_set), str(found.extra_gtids)]
     missing, extra = (
@@ -315,14 +321,14 @@ def describe_failover_candidate(
 
 
 def describe_connected_replicas(attached: "Iterable[ReplicaStatus]") -> list[replies.ReplicaData]:
-    """Describe the replicas attached to this node. Call this in a thread, because there may be
-    thousands.
+    """Convert the status of each replica that is connected to this node to its admin API model.
+    Call this in a thread, because there may be thousands.
     """
     return [describe_replica(each) for each in attached]
 
 
 def describe_replica(replica: "ReplicaStatus") -> replies.ReplicaData:
-    """Describe a replica that is attached to this node."""
+    """Convert a connected replica's status to its admin API model."""
     return replies.ReplicaData(
         uuid=replica.uuid,
         server_id=replica.server_id,
@@ -363,7 +369,9 @@ def describe_known_replica(
 
 
 def describe_archive_status(archive: "Archiver") -> replies.ArchiveData:
-    """Describe the archive as this node knows it."""
+    """Build the admin API's status of the binlog archive (S3 or a directory) from this node's
+    archiver.
+    """
     status, end = archive.status(), describe_archive_end(archive)
     return replies.ArchiveData(
         target=status.store_location,
@@ -395,8 +403,8 @@ def describe_archive_end(archive: "Archiver") -> dict[str, str | None]:
 def describe_archived_file(
     file: "ArchivedFile", *, previous_gtids: str, gtids: str
 ) -> replies.ArchivedFileData:
-    """Describe an archived file, with the GTID set executed before the file and the set that it
-    contains.
+    """Build the admin API's description of an archived binlog file. `previous_gtids` is the GTID
+    set executed before the file, and `gtids` is the set that the file contains.
     """
     return replies.ArchivedFileData(
         name=file.row.served_name,
@@ -416,17 +424,19 @@ def describe_archived_file(
 
 
 def is_binlog_file_complete(row: record_pb2.FileRow) -> bool:
-    """Return whether a binlog file is stored from its beginning and without a gap."""
+    """Return whether the relay has the binlog file from its first event on, with no byte ranges
+    missing or purged.
+    """
     return not (row.gaps or row.cut_position) and row.start_position <= FIRST_EVENT_POSITION
 
 
 def describe_binlog_file(
     row: record_pb2.FileRow, *, previous_gtids: str | None, archived: bool | None
 ) -> replies.FileData:
-    """Describe a binlog file in the log.
+    """Build the admin API's description of a binlog file that this node stores.
 
-    `archived` is None if there is no archive, and `previous_gtids` is None if the request excluded
-    it.
+    `archived` is None if no binlog archive is configured, and `previous_gtids` is None if the
+    client asked to omit GTID sets.
     """
     return replies.FileData(
         name=row.served_name,
@@ -475,7 +485,9 @@ def describe_node_status(
     peer_tls: replies.PeerTlsData | None = None,
     certificates: Iterable["CertificateState"] = (),
 ) -> replies.NodeStatusData:
-    """Describe this node's own status."""
+    """Build the reply to `GET /status`: this node's Raft state, GTID sets, health problems and
+    certificates.
+    """
     return replies.NodeStatusData(
         name=name,
         id=schema.member_id_text(status.member_id),
@@ -522,7 +534,9 @@ def peer_tls(cluster: Cluster, state: RelayState) -> replies.PeerTlsData | None:
 
 
 def members_without_certificates(cluster: Cluster, state: RelayState) -> list[str]:
-    """Return the names of the members that have no peer certificate yet."""
+    """Return the names of the nodes that have no TLS certificate for node-to-node connections
+    yet.
+    """
     shown = {each.member_id for each in state.members.values() if each.peer_tls}
     return sorted(each.name for each in cluster if each.id not in shown)
 

@@ -66,8 +66,9 @@ async def with_address_approvals(
     *,
     is_admin: bool,
 ) -> AsyncIterator[None]:
-    """Wrap an admin request so that the server addresses in it become approved for automatic
-    failover only if an administrator sent the request.
+    """Wrap an admin request that names database servers. If an administrator sent it, then after it
+    succeeds, update the list of addresses at which automatic failover may log in. Requests from
+    other users never add to that list.
     """
     if named is None:
         yield

@@ -71,7 +71,9 @@ async def add_filtered_replica(
 
 
 async def forget_filtered_replica(records: SourceRecords, config: SourceConfig, key: str) -> None:
-    """Remove a server from the list of filtered replicas."""
+    """Remove the server with the UUID `key` from the list of replicas that received only some
+    tables, which otherwise bars it from becoming the source.
+    """
     await _write_filtered_replica_record(records, config, key, "")
 
 

@@ -1,8 +1,8 @@
-"""The leader's replies to guards (the automatic failover processes), and its record of their
-reports.
+"""The Raft leader's routes for failover guards, the separate processes that replace a dead source
+automatically.
 
-Guards report at least once a second, so the leader keeps their reports in memory. The log only says
-whether a guard is expected, which lets a new leader notice that the guard is missing.
+Guards report at least once a second, so their reports are kept only in memory. The Raft log records
+only whether a guard should be running, which lets a new leader notice a missing guard.
 """
 
 import time
@@ -51,8 +51,8 @@ from kingbus.state.promotion import (
 TRACKED_FAILOVER_GUARDS_MAX: Final = 32
 GUARD_REPORT_EXPIRY_SECONDS: Final = 5.0
 SOURCE_PROBE_WAIT_SECONDS: Final = 0.5
-"""How long the reply to a guard (the automatic failover process) waits for the nodes to try logging
-in to the source.
+"""When the automatic failover process asks for the cluster's state, the longest time that the reply
+waits for the nodes' test logins to the source.
 """
 GUARD_LONG_POLL_SECONDS: Final = 1.0
 _POLL_SECONDS: Final = 0.05
@@ -60,7 +60,9 @@ _CANDIDATES_UNCHECKED_TEXT: Final = "the candidates are being checked"
 _NO_GUARD_RUNNING_TEXT: Final = "no guard runs (`kingbus source guard --as USER`)"
 
 FormerSourceState: TypeAlias = Literal["down", "read-only", ""]
-"""The current state of a former source: `down`, `read-only`, or empty if neither is certain."""
+"""The state of a database server that was the source before a failover: `down`, `read-only`, or
+empty if neither is certain.
+"""
 
 
 class FailoverGuardOperations:
@@ -137,10 +139,9 @@ class FailoverGuardOperations:
         ).model_dump()
 
     async def _wait_for_source_change(self) -> None:
-        """Delay the reply to a guard (the automatic failover process) for up to a second, until the
-        source falls silent or its record changes, so that the guard learns of a failure at once.
-
-        Do not wait during a promotion.
+        """Long-poll for the automatic failover process: wait up to a second until the source stops
+        sending events or the cluster's record of the source changes, so that a failure is reported
+        at once. Do not wait while a replica is being promoted.
         """
         state = self._relay.state
         choice = state.choice
@@ -241,8 +242,8 @@ class FailoverGuardOperations:
         yield Problem(code="failover-unready", subject=address, text=text, action=action)
 
     def former_source_states(self) -> dict[str, FormerSourceState]:
-        """Return the state of each former source by address: down, read-only, or empty if neither
-        is certain.
+        """Map the address of each server that was the source before a failover to its current
+        state: `down`, `read-only`, or empty if neither is certain.
         """
         entries = [
             each

@@ -1,8 +1,9 @@
-"""Keeps in memory the leader's current knowledge about the recorded database servers.
+"""Tracks, in the Raft leader's memory, the current state of the MySQL servers that take part in
+failover.
 
-Nodes do not have the operator's login, so guards (the automatic failover processes) report each
-server's state. The leader itself logs in with the source's user, to compare transaction histories
-and to notice a dead server when no guard runs.
+Nodes have no administrative MySQL account, so the separate failover processes (guards) report each
+server's state. The leader also logs in with the replication account, to compare transactions and to
+notice a dead server when no guard runs.
 """
 
 import contextlib
@@ -67,9 +68,13 @@ SOURCE_OBSERVE_INTERVAL_SECONDS: Final = 60.0
 have lost rows. `REPLICA_OBSERVE_INTERVAL_SECONDS` is the same for replicas.
 """
 REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
-"""The pause after a refused login, because many refused logins may lock the account."""
+"""How long to wait before logging in to a database server again after it refused the login, because
+repeated failures may lock the account.
+"""
 DOWN_REPORT_DELAY_SECONDS: Final = 10.0
-"""A server is reported as a problem once it has been unreachable or unfit for this long."""
+"""How long a database server must have been unreachable, or unfit for promotion to source, before a
+health problem is reported.
+"""
 FAILED_SOURCE_ASSUMED_DOWN_SECONDS: Final = 30.0
 """For this long after a failover, the failed source server is reported as down without a new check,
 unless it is seen to answer.
@@ -79,8 +84,8 @@ _FAILED_LOGIN_CODES: Final = frozenset({SourceDecisionCode.UNREACHABLE, SourceDe
 _TEMPORARY_PROMOTION_OBSTACLES: Final = frozenset(
     {PromotionObstacleKind.LOCKED, PromotionObstacleKind.BLOCKED}
 )
-"""The temporary obstacles to a promotion, such as a lock during a nightly backup, for which a
-replica is not reported as unfit.
+"""The temporary reasons why a replica cannot be promoted to source, such as a lock during a nightly
+backup. They do not cause a health warning.
 """
 
 
@@ -116,7 +121,9 @@ class _ServerPollState:
 
 
 class DatabaseServerMonitor:
-    """Monitors the recorded servers of one channel, and judges whether each could be promoted."""
+    """Polls the database servers that are tracked for failover on one replication channel, and
+    assesses whether each could be promoted to source.
+    """
 
     def __init__(
         self,
@@ -231,8 +238,8 @@ class DatabaseServerMonitor:
         return found.code == SourceDecisionCode.UNREACHABLE and (is_just_lost or has_no_facts)
 
     def _has_answered_since(self, entry: DatabaseInstance, unix_time: float) -> bool:
-        """Return whether a guard (the automatic failover process) has reported on the server so
-        recently that the server must have answered after `unix_time`.
+        """Return whether the automatic failover process has reported on this database server
+        recently enough to prove that the server was alive after `unix_time`.
         """
         reported_at, _ = self._facts.get(entry.address, (-math.inf, None))
         age = trio.current_time() - reported_at
@@ -266,8 +273,9 @@ class DatabaseServerMonitor:
         return frozenset(ours - {""})
 
     def problems(self) -> Iterator[Problem]:
-        """Yield the health problems of all recorded database servers other than the source, and a
-        problem for each server whose rows may differ from the source's.
+        """Yield the health problems of the replicas and former sources that are tracked for
+        failover, such as being down. Also report any server, including the source, that may have
+        lost rows.
         """
         entries = [
             self._fill_in_server_identity(each)
@@ -331,8 +339,8 @@ class DatabaseServerMonitor:
             )
 
     async def compare_all_server_histories(self) -> None:
-        """Compare the transactions of all recorded database servers with the relay's now.
-        Concurrent requests share one comparison.
+        """Compare the transactions of every replica and former source with the relay's now, to
+        refresh which servers could be promoted. Concurrent requests share one comparison.
         """
         began = trio.current_time()
         async with self._comparing, trio.open_nursery() as nursery:
@@ -343,8 +351,8 @@ class DatabaseServerMonitor:
                     nursery.start_soon(self._poll_database_server, entry.address, seen, True)
 
     async def record_server_settings(self, addresses: Iterable[str]) -> None:
-        """Log in to each of these servers now, and record its start time, flush settings and
-        filters.
+        """Log in to the database servers at `addresses`, and save each server's start time, flush
+        settings and replication filters, which show whether it may have lost rows.
         """
         config = self._relay.state.source_config or SourceConfig()
         async with trio.open_nursery() as nursery:
@@ -457,7 +465,10 @@ class DatabaseServerMonitor:
             seen.is_poll_running = False
 
     async def _identify_server(self, login: SourceLoginParameters) -> PromotionAssessment:
-        """Find out which server answers at an address, without comparing histories."""
+        """Log in to a database server to read its UUID, version and number of missing transactions,
+        and skip the expensive comparison of its binary log with the relay's. A failed login is
+        reported in the result.
+        """
         inquiry, address = self._receiver.inquiry, login.address
         info, failure = None, None
         if address in login.config.addresses and (poll := self._receiver.last_poll(address)):
@@ -503,8 +514,8 @@ def _unapproved_problem(address: str) -> Problem:
 
 
 def _assume_old_source_unreachable(entry: DatabaseInstance) -> PromotionAssessment:
-    """Build the verdict `unreachable` for a failed former source that the leader has not tried to
-    log in to since the failover.
+    """Build an `unreachable` assessment for the failed source that a failover has just replaced. It
+    is used until the leader has actually tried to log in to that server.
     """
     reason = f"{entry.address} has not answered since it was lost"
     return PromotionAssessment(

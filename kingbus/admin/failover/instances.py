@@ -87,8 +87,8 @@ class DatabaseServerOperations:
         self._records = records
 
     def describe_database_servers(self) -> list[replies.InstanceData]:
-        """List the recorded servers, each with the current judgement of whether it could be
-        promoted.
+        """List the database servers that are tracked for failover, each with the latest assessment
+        of whether it could be promoted to source.
         """
         entries, channel = self._records.list_recorded_servers(), self._stored.channel_name()
         judged = {
@@ -202,8 +202,8 @@ class DatabaseServerOperations:
 
     @LeaderCall("PUT", CHANGE_APPROVALS_PATH)
     async def change_approvals(self, request: schema.ChangeApprovals) -> str:
-        """Add or drop the server addresses at which guards (the automatic failover processes) may
-        log in. Does nothing while a node is too old to store them.
+        """Add or remove addresses in the list of database servers to which automatic failover may
+        log in. Do nothing if a node's kingbus version is too old to store that list.
         """
 
         def change(choice: SourceChoice) -> None:
@@ -279,7 +279,9 @@ class DatabaseServerOperations:
 
     @LeaderCall("GET", CANDIDATES_PATH)
     async def candidates(self, request: schema.CompareCandidates) -> list[dict[str, Any]]:
-        """Compare the candidates for the next source, best first; changes nothing."""
+        """Compare each potential failover target's transactions with the relay's, and return the
+        servers with the best target first. Raises ConflictError if the source does not use GTIDs.
+        """
         stored = self._stored.config()
         if stored.mode == POSITION_MODE:
             raise ConflictError(
@@ -345,8 +347,9 @@ class DatabaseServerOperations:
         summary="Stop asking a candidate or a former source",
     )
     async def forget_candidate(self, request: schema.ForgetCandidate) -> str:
-        """Remove an address from the candidates for the next source. A former source stays recorded
-        as such.
+        """Remove an address from the servers that may become the replication source. If the server
+        was the source earlier, the record of that fact is kept. Raises ConflictError for the
+        current source.
         """
         async with self._stored.lock:
             stored = self._stored.config()
@@ -403,8 +406,8 @@ class DatabaseServerOperations:
 
 
 def _blocking_suspect_reason(choice: SourceChoice, found: PromotionAssessment) -> str | None:
-    """Return why a candidate's rows may differ from the source's, if a manual promotion would
-    refuse the candidate for that reason.
+    """Return why a failover candidate may have lost rows, if that reason would block even a manual
+    promotion to source. Otherwise return None.
     """
     reason = describe_data_loss_risk(choice, found.server_uuid.lower())
     return None if reason in {"", suspects.SKIPPED_TRANSACTIONS_REASON} else reason
@@ -462,8 +465,8 @@ def _build_instance_reply(
 def add_unchecked_replica_rows(
     rows: list[dict[str, Any]], replicas: list[str], channel: str
 ) -> list[dict[str, Any]]:
-    """Return the compared candidates, plus an unchecked row for each replica that is not among
-    them.
+    """Add the addresses of connected `replicas` to the list of failover candidates (`rows`), marked
+    as unchecked, unless they are already listed. Unfit and unreachable servers are sorted last.
     """
     listed = {each["mysql_addr"] for each in rows}
     others = [

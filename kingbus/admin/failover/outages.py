@@ -13,8 +13,8 @@ from typing import Final
 import trio
 
 LEADERLESS_OUTAGE_SECONDS: Final = 10.0
-"""The cluster counts as out of service once it has had no leader for this long. A shorter time is
-an ordinary election, and too short for an operator to act.
+"""A period without a Raft leader that lasts longer than this counts as a cluster outage. A shorter
+one is an ordinary election, too brief for an operator to have switched semi-sync off.
 """
 _TICK_SECONDS: Final = 0.5
 
@@ -33,13 +33,18 @@ class OutageTracker:
         self._ended_at = math.inf
 
     async def run(self) -> None:
-        """Check regularly whether there is a leader. Never returns."""
+        """Poll whether the cluster has a Raft leader, in order to detect long periods without one.
+        Never returns.
+        """
         while True:
             self._update_outage_times()
             await trio.sleep(_TICK_SECONDS)
 
     def seconds_since_last_outage(self) -> float:
-        """Return how long ago the last outage ended; 0 while it lasts."""
+        """Return the seconds since the cluster's last long period without a Raft leader ended. The
+        time before this process started counts as such a period. Return 0 until a leader has been
+        seen.
+        """
         self._update_outage_times()
         return max(0.0, trio.current_time() - self._ended_at)
 

@@ -24,8 +24,8 @@ PROBE_LOGIN_TIMEOUT_SECONDS: Final = 3.0
 answers no node within this time counts as lost.
 """
 SPARE_CONNECTION_WAIT_SECONDS: Final = 0.25
-"""How long a check of the source waits for the connection that is kept open as a spare, before it
-also tries a new login.
+"""How long a liveness check waits for the source to answer on an already open idle connection,
+before it also tries a new login.
 """
 FROZEN_SOURCE_MEMORY_SECONDS: Final = 60.0
 """After a liveness check has found the source server frozen, a check that starts within this time
@@ -147,7 +147,9 @@ class SourceLivenessProbe:
             probing.cancel()
 
     async def _log_in(self) -> SourceProbeResult | None:
-        """Log in to the source and classify the result; None after a timeout."""
+        """Log in to the MySQL source and return its state, such as `writable`, `read-only`, `busy`
+        or `refuses`. Return None if the connection attempt timed out.
+        """
         try:
             with self.progress.track_current_login():
                 connection = await self._receiver.inquiry.connect(self.login)
@@ -159,7 +161,8 @@ class SourceLivenessProbe:
         except SourceBusyError:
             return "busy"
         except SourceUnreachableError:
-            # A cancellation also closes the socket, and must not count as an unreachable source.
+            # Re-raise a pending cancellation first. Cancelling the login closes its socket, which
+            # would otherwise be mistaken for an unreachable source.
             await trio.lowlevel.checkpoint_if_cancelled()
             return (
                 None if 0 < self.login.config.connect_timeout <= self._elapsed_seconds() else "none"

@@ -45,7 +45,9 @@ class ObservedPromotion:
     promotion_record: Promotion
     first_noticed_at: float
     was_begun_on_this_leader: bool = False
-    """Whether this leader itself recorded the start of the promotion."""
+    """Whether the promotion of the replica began while this node was the Raft leader, rather than
+    under an earlier leader.
+    """
     source_loss_reason: str = ""
     """Why the old source server was considered dead, or empty for a planned switchover from a
     working source.
@@ -58,8 +60,8 @@ class ObservedPromotion:
     ended_at: float = 0.0
     guard_candidate_reasons: Sequence[str] = ()
     leader_candidate_reasons: Sequence[str] = ()
-    """The leader's own reasons why the candidate was chosen. The journal shows them if the failover
-    process runs kingbus 0.4.0, which sends no reasons.
+    """The Raft leader's own explanation of why this replica was chosen as the new source. The event
+    journal shows it if the failover process is too old (kingbus 0.4.0) to send an explanation.
     """
 
 
@@ -103,8 +105,8 @@ class PromotionObservations:
         ]
 
     def recent_promotions(self) -> Sequence[ObservedPromotion]:
-        """Return what the leader has observed of the latest promotions, oldest first. Call this
-        every second, because it also notes that the source is alive.
+        """Return the timings and reasons of the latest promotions of a replica to source, oldest
+        first. Call this every second, because it also records when the source was last seen alive.
         """
         self._note_sign_of_life()
         choice = self._relay.state.choice
@@ -160,14 +162,15 @@ class PromotionObservations:
                 found.ended_at = found.ended_at or time.time()
 
     def note_explanation(self, request: schema.ExplainChoice) -> None:
-        """Keep the reasons why a guard (the automatic failover process) chose its candidate. They
-        may arrive before or after the promotion has begun.
+        """Store the automatic failover process's explanation of why it chose a replica as the new
+        source, for the event journal. The explanation may arrive before or after the promotion
+        begins.
         """
         self._explanations.append((time.time(), request))
 
     def _evidence_for(self, record: Promotion) -> ObservedPromotion:
-        """Return the leader's observations of a promotion, creating them if necessary, and update
-        them with the promotion's current record.
+        """Find or create the in-memory timings and reasons for the promotion of a replica that
+        `record` describes, and refresh them from `record`.
         """
         now = time.time()
         found = next(
@@ -205,7 +208,9 @@ class PromotionObservations:
 
 
 def _loss_reason_from_record(record: Promotion) -> str:
-    """Say why the old source was lost, as far as the record of the promotion shows."""
+    """Derive from a promotion's stored record why the old source server was replaced, for the event
+    journal. Return an empty string if the record shows no failure.
+    """
     if record.HasField("unfinished"):
         return "its own promotion to source could not be finished"
     return (

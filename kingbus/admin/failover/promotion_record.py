@@ -39,8 +39,8 @@ FENCED_SERVERS_MAX: Final = 8
 
 
 def open_promotion_error(record: Promotion) -> ConflictError:
-    """Build the error for a request that conflicts with an unfinished promotion. The hint says how
-    to finish it or call it off.
+    """Build the error for a request that arrives while a replica is still being promoted to source.
+    The hint gives the commands that finish or cancel that promotion.
     """
     finish = f"kingbus source failover --to {quote_shell_word(record.candidate)} --promote USER"
     call_off = "kingbus source call-off --as USER"
@@ -63,8 +63,9 @@ def event_schedule_to_record(given: schema.Schedule) -> Schedule:
 
 
 def needs_source_probe(choice: SourceChoice | None, request: schema.BeginPromotion) -> bool:
-    """Return whether the leader must first find out if the source is unreachable, before it may
-    begin this promotion.
+    """Return whether the nodes must first check that the current source is dead before a replica's
+    promotion may begin. That is required for automatic failover, and to replace another replica's
+    unfinished promotion.
     """
     present = get_unfinished_promotion(choice)
     if present is not None and present.state == PROMOTION_SWITCHED:
@@ -138,8 +139,9 @@ def begin_promotion(
 
 
 def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: float) -> None:
-    """Record the next state of a promotion in `choice`, the stored record of the channel's source.
-    Raises ConflictError if that state cannot follow.
+    """Move the promotion of a replica to the state in `request`, such as `switched` or `done`, by
+    editing `choice.promotion`. Raises ConflictError if the promotion's id differs or the transition
+    is not allowed.
     """
     record = choice.promotion
     is_possible = request.state != PROMOTION_SWITCHED or choice.address == record.candidate
@@ -185,7 +187,9 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
 
 
 def _check_candidate_data_complete(choice: SourceChoice, request: schema.BeginPromotion) -> None:
-    """Raise ConflictError for a candidate whose rows may be incomplete, whatever its GTIDs say."""
+    """Raise ConflictError if the replica that is to be promoted may lack rows despite a complete
+    GTID set, for example because it crashed or replicated only some tables.
+    """
     address = request.candidate
     identity = find_server_record(choice, "", address).identity
     entries = [each for each in list_instances(choice, None) if each.address == address]

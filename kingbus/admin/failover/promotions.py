@@ -30,8 +30,8 @@ from kingbus.state.promotion import (
 PROMOTION_PATH: Final = "/binlog/syncer/promotion"
 PRIMARY_CHECK_PATH: Final = "/internal/source/primary"
 SOURCE_PROBE_WAIT_SECONDS: Final = 4.0
-"""How long the start of a promotion waits for the nodes to check the source. This is enough for one
-round of checks of a frozen source.
+"""Before a replica is promoted, how long the leader waits for the nodes to confirm that the old
+source is dead. This allows for one round of login attempts to a frozen source.
 """
 STUCK_PROMOTION_GRACE_SECONDS: Final = 10
 PRIMARY_PROBE_WAIT_SECONDS: Final = 1.0
@@ -43,8 +43,8 @@ answer a load balancer's check with 200.
 
 
 def check_promotions_supported(records: SourceRecords) -> None:
-    """Raise UnavailableError if a promotion cannot be recorded, because the relay has never
-    replicated or a node is too old.
+    """Raise UnavailableError if the promotion of a replica to source cannot be written to the Raft
+    log, because the relay has never replicated or a node's kingbus version is too old.
     """
     if not records.can_record_promotions:
         raise UnavailableError(
@@ -179,7 +179,8 @@ class PromotionOperations:
         body_is_optional=True,
     )
     async def clear_incident(self, request: schema.OfChannel) -> str:
-        # Ignore the request, which only names the channel and has already been routed by it.
+        # The request contains only the replication channel's name, which the router has already
+        # used to select this object.
         del request
         if self._receiver.records.can_record_promotions:
             await self._receiver.records.update_source_choice(
@@ -188,9 +189,9 @@ class PromotionOperations:
         return ""
 
     async def read_current_source_address(self) -> str:
-        """Return the source's address, using a quorum read that works on any member.
-
-        Raises UnavailableError if there is no leader.
+        """Return the current source server's address, or an empty string if none is configured.
+        This is a linearizable Raft read, so the answer is current on any node. Raises
+        UnavailableError if there is no leader.
         """
         try:
             await self._node.wait_applied(await self._node.read_index())
@@ -203,8 +204,9 @@ class PromotionOperations:
 
     @LeaderCall("GET", PRIMARY_CHECK_PATH)
     async def primary(self) -> dict[str, str]:
-        """Return the source's address and, if it accepts no writes, the reason. A majority confirms
-        the reply.
+        """Answer a load balancer's primary check: return the source server's `address`, and in
+        `closed` the reason why it accepts no writes, if any. A Raft quorum confirms that the answer
+        is current.
         """
         config = self._relay.state.source_config
         if config is None or not config.addresses:

@@ -33,24 +33,26 @@ from kingbus.transport.transport import Transport
 PROBE_RPC_METHOD: Final = "reach"
 SOURCE_SILENCE_SECONDS_MAX: Final = 1.5 * HEARTBEAT_SECONDS
 LEADER_LINK_SILENCE_SECONDS: Final = 1.2 * HEARTBEAT_SECONDS
-"""After the source has been silent for this long, the leader checks whether another member has a
-better connection to the source.
+"""If the source sends no event or heartbeat for this long, the Raft leader checks whether another
+node can reach the source better and should lead.
 """
 BINLOG_DUMP_START_SECONDS_MAX: Final = 0.2
-"""With semi-sync, if the binlog dump from the source takes this long to begin, the leader checks
-whether another node has a better connection to the source.
+"""With semi-sync, if the Raft leader has had no replication stream from the source for this long,
+it checks whether another node can reach the source better and should lead.
 """
 PROBE_ROUND_TRIP_SECONDS: Final = 0.5
 """The time that is added to the timeout when another node checks the source, to allow for the round
 trip between the two nodes.
 """
 PROBE_RESULT_VALID_SECONDS: Final = 2.0
-"""How long the result of checking the source stays valid, in addition to the time that the next
-round of checks may take.
+"""How long a cached answer to "is the source server alive?" stays valid, on top of the time that
+the next round of test logins may take.
 """
 PROBE_ROUND_PAUSE_SECONDS: Final = 0.3
 REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
-"""The pause after a refused login, because many refused logins may lock the account."""
+"""How long to wait before the next test login after the source refused one, because repeated
+failures may lock the account.
+"""
 _PROBE_PAUSE_SECONDS_BY_RESULT: Final[Mapping[SourceProbeResult | None, float]] = {
     "refuses": REFUSED_LOGIN_PAUSE_SECONDS,
     "busy": 10.0,
@@ -92,10 +94,11 @@ _LEGACY_RESULT_BY_PROBE_RESULT: Final[Mapping[SourceProbeResult, SourceProbeResu
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceReachability:
-    """Whether the cluster can reach the source.
+    """Whether the cluster's nodes can reach the source server.
 
-    `heard` means that the receiver gets the source's events. `lost` means that neither the leader
-    nor a majority of the voters can reach the source.
+    `state` is `heard` if binlog events or heartbeats are arriving, `reached` if test logins show
+    that the server is alive, `lost` if neither the Raft leader nor a majority of the voting nodes
+    can reach it, and otherwise `unknown`.
     """
 
     state: Literal["heard", "reached", "lost", "unknown"]
@@ -103,16 +106,16 @@ class SourceReachability:
     members_reaching_source: tuple[str, ...] = ()
     """The members that can reach the source although the leader cannot."""
     lacks: str = ""
-    """Why the source counts as lost although a server answers at its address. The text completes a
-    sentence that begins with "the source".
+    """Why the source counts as dead although a server answers at its address, such as "does not
+    have all transactions that the relay has received". The text follows the words "the source".
     """
     is_restart_unverified: bool = False
     """Whether the source answers after a restart, but the relay has not yet verified that it still
     has all transactions.
     """
     is_server_identity_unknown: bool = False
-    """Whether the server at a semi-sync source's address only refuses logins, so that it is unknown
-    whether it is still the same server.
+    """Whether the server at a semi-sync source's address refuses all logins, so that the relay
+    cannot tell whether it is still the same server.
     """
 
 
@@ -193,8 +196,8 @@ class SourceReachabilityMonitor:
         """
 
     async def now(self, *, seconds: float) -> SourceReachability:
-        """Return whether the source is reachable. If that is unknown, wait up to `seconds` for
-        probes.
+        """Return whether the source server is reachable. Without a recent result, have the nodes
+        try to log in to it, and wait up to `seconds` before answering `unknown`.
         """
         with trio.move_on_after(seconds):
             while (found := self._cached_reachability()) is None:
@@ -204,8 +207,8 @@ class SourceReachabilityMonitor:
         return UNKNOWN_REACHABILITY
 
     def is_source_sending(self) -> bool:
-        """Return whether the receiver has recently received events or heartbeats from the
-        source.
+        """Return whether the replication connection has recently delivered a binlog event or
+        heartbeat from the source.
         """
         link = self._receiver.get_session_state()
         return link.is_running and link.silent_seconds < SOURCE_SILENCE_SECONDS_MAX
@@ -291,8 +294,8 @@ class SourceReachabilityMonitor:
     async def measure_legacy_node_source_access(
         self, member_id: int, seconds: float
     ) -> SourceAccessLevel:
-        """Measure whether another node, which runs an earlier kingbus version, can log in to the
-        source.
+        """Ask a node of an older kingbus version to try logging in to the source, and return LOGIN
+        or NONE. The result helps to choose a Raft leader that can reach the source.
         """
         if (
             self._probe is not None
@@ -371,10 +374,8 @@ class SourceReachabilityMonitor:
                     await trio.sleep(PROBE_ROUND_PAUSE_SECONDS / 6)
 
     async def _probe_from_all_voters(self, address: str) -> tuple[SourceReachability, float]:
-        """Have all voting nodes try to log in to the source.
-
-        Returns the combined result as soon as it is certain, together with the pause before the
-        next round.
+        """Have all voting nodes try to log in to the source. As soon as the results decide whether
+        it is alive, return that verdict and the seconds to wait before checking again.
         """
         voters = [member for member in self._node.cluster if not member.learner]
         own_id, seconds = self._node.status().member_id, self._probe_timeout_seconds()
@@ -471,8 +472,9 @@ class SourceReachabilityMonitor:
         return probe if trio.current_time() < probe.ended_at + lasts else None
 
     def _begin_probe(self) -> SourceLivenessProbe | None:
-        """Return this node's running check of the source, or start one. Return None if this node
-        cannot try to log in.
+        """Start a liveness check of the source server from this node, or return the check that is
+        already running. Return None if no source is configured, its password cannot be decrypted,
+        or the monitor is not running.
         """
         config, address, last = (
             self._relay.state.source_config,
@@ -527,7 +529,8 @@ class SourceProbeRpc:
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
         question = json.loads(body)
         answer = await self._of(question["channel"]).probe(question["address"])
-        # Translate the result for a leader that runs kingbus 0.3.0, which knows fewer results.
+        # The calling leader runs kingbus 0.3.0, so translate newer check results, such as `frozen`,
+        # to values that it knows.
         if not question.get("knows_frozen"):
             return _LEGACY_RESULT_BY_PROBE_RESULT.get(answer, answer).encode()
         return answer.encode()

@@ -66,15 +66,19 @@ The timeouts of all failover steps together must stay below the timeout of a req
 node forwards to the leader.
 """
 RECEIVER_STOP_SECONDS_MAX: Final = 2.0
-"""How long to wait for the receiver to close its connection to the old source."""
+"""During a failover, how long to wait for the relay's replication connection to the old source to
+close.
+"""
 FIRST_EVENT_SECONDS_MAX: Final = 5.0
 """How long the reply to a failover waits for the first events from the new source."""
 FAILOVER_REPLY_SECONDS_MAX: Final = 18.0
-"""The deadline for the reply to a failover request, counted from its start. After that time the
-node that forwarded the request gives up.
+"""The total time within which a failover request must be answered, because the node that forwarded
+it to the Raft leader gives up soon afterwards.
 """
 SOURCE_LOST_AFTER_SECONDS: Final = 1.5 * HEARTBEAT_SECONDS
-"""A source counts as lost if it sends no heartbeat for this long and accepts no login."""
+"""During a failover, the old source is considered dead if it has sent no heartbeat for this long
+and accepts no login.
+"""
 SILENT_SOURCE_LOGIN_SECONDS: Final = 0.5
 """The timeout for a login to the old source during a failover, once that source has already stopped
 sending heartbeats.
@@ -111,7 +115,9 @@ class SourceFailover:
     async def evaluate_failover_candidates(
         self, stored: SourceConfig, password: str, request: schema.CompareCandidates
     ) -> list[PromotionAssessment]:
-        """Predict the outcome of a failover to each stored candidate, or only to `request.to`."""
+        """Predict, without changing anything, whether a failover to each configured server would
+        succeed. If `request.to` is set, check only that server.
+        """
         context = _build_failover_context(request)
         addresses = candidate_source_addresses(stored, self._relay.state.source)
         logins = [
@@ -127,13 +133,12 @@ class SourceFailover:
     async def fail_over(
         self, stored: SourceConfig, password: str, request: schema.Failover, *, loss: str = ""
     ) -> tuple[str, list[str]]:
-        """Switch to the source `request.to`, or by default to the candidate after the current
-        source.
+        """Make the relay replicate from the server `request.to`, by default the next configured
+        address after the current source.
 
-        Returns the new address, and notes about what the operator still has to do. The other
-        candidates remain stored, after the new source. If the new source is refused, nothing
-        changes and SourceRefusedError says why. `loss` says why the relay may lack commits of the
-        old source.
+        Return the new source's address, and notes for the operator. The other addresses stay
+        configured. If the server fails a check, nothing changes and SourceRefusedError says why.
+        `loss` is a known reason why the relay may lack commits of the old source.
         """
         if stored.mode == POSITION_MODE:
             raise ConflictError(
@@ -152,8 +157,8 @@ class SourceFailover:
                 "cannot fail over: no other candidate is stored in the source's address list",
                 hint="name one: --to HOST:PORT",
             )
-        # Allow sending the source's password to this server, because an operator who names a server
-        # as the source trusts it.
+        # Permit sending the replication password to this server, because the operator has
+        # explicitly chosen it as the new source.
         login = _build_candidate_login(stored, password, address, request, is_trusted=True)
         context = _build_failover_context(request)
         examined = await self._examine_candidate(login, context)
@@ -177,8 +182,8 @@ class SourceFailover:
             assert info is not None
             _check_group_member_role(stored, info)
             if self._relay.state.source_config is not mark:
-                # Refuse the failover, because another node was the leader meanwhile and may have
-                # changed the source's settings.
+                # The source settings were rewritten during the failover, which means that another
+                # node was the Raft leader meanwhile. Abort, because our checks may be outdated.
                 raise ConflictError(
                     "the failover was cancelled, because the source's settings were changed "
                     "meanwhile by another request"
@@ -333,9 +338,11 @@ class SourceFailover:
     async def _drain_old_source(
         self, login: SourceLoginParameters, context: SourceDecisionContext
     ) -> None:
-        """Wait briefly until the old source has no transactions that a failover would leave behind.
+        """Before a failover, wait briefly for the old source's remaining transactions to arrive, so
+        that none is left behind.
 
-        Raises SourceRefusedError or ConflictError if such transactions remain.
+        Raises SourceRefusedError if some remain, or ConflictError if replication is stopped and
+        cannot fetch them.
         """
         former, began = context.former, trio.current_time()
         if former is not None and former.info is not None and not former.info.read_only:
@@ -364,8 +371,8 @@ class SourceFailover:
     def _lost_transaction_notes(
         self, former: OldSourceReport | None, info: SourceInfo
     ) -> list[str]:
-        """Return a note that lists the old source's transactions whose loss the operator has
-        accepted.
+        """After a failover, return a warning that lists the transactions which exist only on the
+        old source. Return an empty list if none are known.
         """
         if former is None or former.info is None or (info.group is not None and info.group.role):
             return []
@@ -396,11 +403,11 @@ class SourceFailover:
             ) from None
 
     async def _wait_for_receiver(self, stored: SourceConfig) -> SourceConfig | None:
-        """Wait until everything that the relay received from the old source before the pause is
-        committed and applied, and return the current source configuration.
+        """After replication was paused for a failover, wait until all events already received from
+        the old source are committed and applied through Raft. Return the current source settings.
 
-        The unchanged configuration is proposed again as a barrier, because it enters the Raft log
-        after all pending proposals.
+        The unchanged settings are written to the Raft log again as a barrier, because that entry
+        follows all pending entries.
         """
         try:
             with trio.fail_after(RECEIVER_STOP_SECONDS_MAX):
@@ -494,8 +501,8 @@ def _build_failover_context(request: schema.Accepting) -> SourceDecisionContext:
 def _check_no_promotion_conflict(
     choice: SourceChoice, address: str, request: schema.Failover
 ) -> None:
-    """Raise ConflictError if the failover conflicts with an open promotion, or its own promotion
-    was called off.
+    """Raise ConflictError if a failover to `address` conflicts with the unfinished promotion of
+    another replica, or if the promotion that this failover is part of has been cancelled.
     """
     record = choice.promotion
     if request.promotion and (
@@ -532,14 +539,18 @@ def _build_source_choice(examined: ServerExamination, request: schema.Accepting)
 
 
 def next_candidate(addresses: list[str], present: str) -> str:
-    """Return the candidate after the current source, or an empty string if there is no other."""
+    """Return the default failover target: the address that follows the current source (`present`)
+    in `addresses`, wrapping around. Return an empty string if there is no other address.
+    """
     others = [each for each in addresses if each != present]
     behind = addresses[addresses.index(present) + 1 :] if present in addresses else []
     return (behind or others or [""])[0]
 
 
 def copy_with_addresses(config: SourceConfig, addresses: list[str]) -> SourceConfig:
-    """Return a copy of the configuration with `addresses` as the candidates."""
+    """Return a copy of the source settings whose list of server addresses is replaced by
+    `addresses`.
+    """
     copy = copy_protobuf_message(config)
     del copy.addresses[:]
     copy.addresses.extend(addresses)
@@ -547,8 +558,8 @@ def copy_with_addresses(config: SourceConfig, addresses: list[str]) -> SourceCon
 
 
 def _check_group_member_role(stored: SourceConfig, info: SourceInfo) -> None:
-    """Raise ConflictError if the new source has the wrong role in its replication group, because
-    the relay would at once move to another member.
+    """Raise ConflictError if the new source is a Group Replication member without the configured
+    role (primary or secondary), because the relay would immediately switch to another member.
     """
     role = configured_group_role(stored)
     better = list_members_with_role(info.group, role, stored)

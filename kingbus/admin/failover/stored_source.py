@@ -53,8 +53,8 @@ class StoredSource:
         self._receiver = receiver
         self._keys = keys
         self.lock = trio.Lock()
-        """This lock serializes changes to the source. Checks take seconds, and two changes must not
-        both decide on the same state.
+        """Serializes changes to the source settings. Testing new settings takes seconds, during
+        which another request must not change them.
         """
 
     def config(self) -> SourceConfig:
@@ -72,8 +72,8 @@ class StoredSource:
         return names.get(self._channel, "")
 
     def password_of(self, user: str) -> Secret | None:
-        """Return the stored password for logging in to the source as `user`. Return None if the
-        source has another user, or if this node lacks the cluster key.
+        """Return the saved replication password if `user` is the saved replication user. Return
+        None for another user, or if this node cannot decrypt the password.
         """
         stored = self._channel_log.state.source_config
         if stored is None or not stored.addresses or stored.user != user:
@@ -102,7 +102,9 @@ class StoredSource:
         await propose(self._node, self._relays.state, command)
 
     async def encrypt_password_into_config(self, config: SourceConfig, password: str) -> None:
-        """Put the password into the configuration, encrypted with the cluster key."""
+        """Encrypt the replication password with the cluster's encryption key, and set it in
+        `config`.
+        """
         config.password.CopyFrom(
             (await self._keys.wait_for_cluster_key()).seal(password, SOURCE_PASSWORD_PURPOSE)
         )
@@ -118,8 +120,8 @@ class StoredSource:
         dials=(),
     )
     async def change_password(self, request: schema.SourcePassword) -> str:
-        """Test a new password on the current source, and then store it. Replication is not
-        interrupted.
+        """Test a new replication password by logging in to the current source, and then save it.
+        Replication is not interrupted.
         """
         async with self.lock:
             await self.verify_and_store_password(request.mysql_password)
@@ -149,8 +151,8 @@ class StoredSource:
         await self.propose(Command(source_config=config))
 
     async def reencrypt_password(self) -> None:
-        """Encrypt the stored password with the current cluster key, if it was encrypted with
-        another key.
+        """During a key rotation, re-encrypt the saved replication password with the cluster's new
+        encryption key.
         """
         async with self.lock:
             stored, secret = self._channel_log.state.source_config, self._keys.secret

@@ -47,8 +47,8 @@ SERVER_OBSERVE_SECONDS_MAX: Final = 3.0
 
 
 class SuspectServerOperations:
-    """Records observations that show whether the rows of one channel's servers may differ from the
-    source's.
+    """The admin operations that track which database servers of a replication channel may have lost
+    rows, for example in a crash with `sync_binlog=0`.
     """
 
     TAG = "source"
@@ -67,11 +67,12 @@ class SuspectServerOperations:
     async def check_server_for_row_loss(
         self, login: SourceLoginParameters, ours: frozenset[str]
     ) -> None:
-        """Log in to a database server with the relay's account, and record its start time, flush
-        settings and replication filters, which show whether it may have lost rows.
+        """Log in to a database server with the replication account, and save its start time, flush
+        settings and replication filters, which show whether it may have lost rows. Errors are
+        ignored.
 
-        Failures are ignored. `ours` holds the addresses and identities of the relay and its
-        sources.
+        `ours` holds the addresses and UUIDs of the relay and its sources; only replication channels
+        that connect to these are examined.
         """
         if not self._records.can_record_row_loss:
             return
@@ -90,9 +91,9 @@ class SuspectServerOperations:
             await self._record_observation(sighting)
 
     def _build_observation_reply(self, sighting: ServerObservation) -> replies.SightingData:
-        """Build the reply to a client's report about a database server. The reply says whether the
-        server's data is suspect, and what the leader still needs from its binary log to rule out a
-        crash.
+        """Build the reply to a report of a database server's start time and settings. The reply
+        says why the server may have lost rows, if at all, and whether details from its binary log
+        are needed to rule out a crash.
         """
         choice = self._current_source_choice()
         record = find_server_record(choice, sighting.identity)
@@ -200,8 +201,8 @@ class SuspectServerOperations:
 def suspect_server_problem(
     entry: DatabaseInstance, entries: Sequence[DatabaseInstance]
 ) -> Problem | None:
-    """Return a health problem if the source or a failover candidate may have rows that differ from
-    the other servers', and otherwise None. Other replicas are not reported, because they may differ
+    """Return a health problem if this database server may have lost rows and is the source or may
+    be promoted to source; otherwise None. Other replicas are not reported, because they may differ
     on purpose.
     """
     is_source = entry.role == ROLE_SOURCE

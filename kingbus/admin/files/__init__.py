@@ -1,9 +1,6 @@
-"""Operations on binlog files, the log and the archive.
+"""Admin operations on stored data.
 
-| module | contains |
-|---|---|
-| `binlog_files`, `file_list` | the files that this node holds |
-| `purges` | removing files, and the replicas that need them |
-| `archive`, `backups` | the archive, and the backups that it keeps files for |
-| `storage` | hashes and entries of the Raft log |
+`binlog_files` and `file_list` list and read this node's binlog files, and `purges` removes old
+ones. `archive` shows and verifies the binlog archive, and `backups` registers the database backups
+for which it retains files. `storage` hashes and reads the Raft log.
 """

@@ -1,5 +1,5 @@
-"""The routes that show and verify the archive on the local node. `kingbus.archive.checks` reads the
-files.
+"""The admin API routes that show and verify the binlog archive (S3 or a directory).
+`kingbus.archive.checks` does the actual verification.
 """
 
 import contextlib
@@ -59,8 +59,8 @@ class ArchiveOperations:
         summary="Show the status of the binlog archive, or null if none is configured",
     )
     async def status(self) -> replies.ArchiveData | None:
-        """Return the archive's status. The time up to which everything is archived comes from the
-        leader.
+        """Return the status of the binlog archive, or None if none is configured. If this node is
+        not the one that uploads, ask the Raft leader for the latest recoverable time and GTID set.
         """
         archive = self._channel("").archive
         if archive is None:
@@ -80,8 +80,8 @@ class ArchiveOperations:
 
     @LeaderCall("GET", ARCHIVE_PROGRESS_PATH)
     def end(self) -> dict[str, Any] | None:
-        """Return the time and the GTID set up to which everything is archived, or None without an
-        archive.
+        """Return the latest time and GTID set to which a database can be recovered from the binlog
+        archive, or None if no archive is configured.
         """
         archive = self._channel("").archive
         return views.describe_archive_end(archive) if archive is not None else None
@@ -139,8 +139,8 @@ class ArchiveOperations:
         changes_nothing=True,
     )
     async def verify_file(self, request: schema.VerifyArchivedFile) -> replies.VerifiedPartData:
-        """Read and check one part of an archived file. Raises NotFoundError and
-        UnavailableError.
+        """Read one part of an archived binlog file and verify its checksums. Raises NotFoundError
+        for an unknown file or part, and UnavailableError if the archive cannot be read.
         """
         try:
             found = await self._require_archive_checks().check(request.file, request.chunk)

@@ -36,7 +36,8 @@ _log = get_logger("admin")
 
 
 class BackupOperations:
-    """The admin operations that list, register and forget backups.
+    """The admin operations that list, register and unregister database backups, for which the
+    binlog archive retains files.
 
     `backups_changed` copies the list of backups to the archive, and returns a warning if that
     fails. `backups_changed` and `checks` are None if no archive is configured.
@@ -93,7 +94,12 @@ class BackupOperations:
         build_reply_method=_list_backups_with_warning,
     )
     async def note(self, request: schema.NoteBackup) -> str:
-        """Register a backup with its GTID set. Raises BadRequestError and ConflictError."""
+        """Register a database backup and its GTID set, so that the archive keeps the binlog files
+        needed to roll it forward.
+
+        Raises BadRequestError for an invalid GTID set, and ConflictError if the backup is from an
+        unrelated server or the limit on backups is reached.
+        """
         state = self._relays.state
         try:
             gtids = GtidSet.parse(request.gtids)
@@ -131,7 +137,9 @@ class BackupOperations:
         ),
     )
     async def forget(self, request: schema.ForgetBackup) -> str:
-        """Forget a backup, so that the archive keeps no files for it. Raises NotFoundError."""
+        """Unregister a database backup, so that the archive no longer retains binlog files for
+        rolling it forward. Raises NotFoundError for an unknown name.
+        """
         if request.name not in self._relays.state.backups:
             raise NotFoundError(f"no such backup: {request.name}", hint="kingbus backup list")
         note = BackupNote(name=request.name, forgotten=True)
@@ -145,8 +153,7 @@ class BackupOperations:
 
 
 def _gtid_origin_servers(gtids: GtidSet) -> set[bytes]:
-    """Return the server uuids in a GTID set.
-
-    For MariaDB return the domains instead, because a position may name any server of a domain.
+    """Return the server UUIDs that occur in a GTID set. For MariaDB, return the replication domains
+    instead, because a GTID position names only the last server that wrote to each domain.
     """
     return {uuid[:-4] if is_mariadb_key(uuid) else uuid for uuid in gtids.uuids()}

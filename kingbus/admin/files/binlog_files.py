@@ -79,7 +79,9 @@ class BinlogFiles:
         limit: Annotated[int, Query(ge=1, le=EVENTS_PER_REPLY_MAX)] = 100,
         channel: ChannelName = "",
     ) -> list[replies.EventData]:
-        """List events of a file. Raises NotFoundError, and BadRequestError for a wrong position."""
+        """List the events of a binlog file from `position` on, like SHOW BINLOG EVENTS. Raises
+        NotFoundError for an unknown file, and BadRequestError for an invalid position.
+        """
         try:
             found = await self._channel(channel).list_binlog_events(file, position, 0, limit)
         except MySQLError as error:

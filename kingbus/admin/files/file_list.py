@@ -1,8 +1,8 @@
-"""Builds the API's lists of binlog files in threads, a few files at a time.
+"""Builds the admin API's lists of binlog files in worker threads, a few files at a time.
 
-Each file shows the GTID set that it began with, which may be a megabyte of text, and there may be
-thousands of files. That set never changes for a closed file, so this module formats it once and
-caches the text compressed. `views` decides what else is shown.
+Each file is listed with the GTID set executed before it, which can be a megabyte of text, and there
+may be thousands of files. For closed files, that text is therefore formatted once and cached in
+compressed form.
 """
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
@@ -34,8 +34,9 @@ takes a few milliseconds.
 
 _GTIDS_NOT_REQUESTED: Final = b""
 _FileToFormat: TypeAlias = tuple[FileRow, bytes | None, bytes, bool | None]
-"""A binlog file that waits to be formatted for the API: its index record, its cached GTID text or
-None, its encoded GTID set if no text is cached, and whether the file is archived.
+"""The input for formatting one binlog file in an API reply: the file's metadata, its cached
+previous-GTIDs text or None, its binary-encoded previous GTIDs if no text is cached, and whether it
+is archived.
 """
 
 
@@ -50,9 +51,9 @@ class BinlogFileLister:
         the file's sequence number.
         """
         self._archived: dict[tuple[str, str], bytes] = {}
-        """The compressed GTID set texts of archived files. The key is the archive object's name,
-        with "before" for the set executed before the file or "in it" for the set that the file
-        contains.
+        """A cache of the compressed GTID set texts of archived binlog files. The key is (archive
+        object key, "before") for the GTIDs executed before the file, and (archive object key, "in
+        it") for the GTIDs in the file.
         """
 
     async def list_local_files(
@@ -123,7 +124,9 @@ class BinlogFileLister:
 def _format_binlog_files(
     texts: dict[int, bytes], taken: Iterable[_FileToFormat]
 ) -> Sequence[replies.FileData]:
-    """Format a batch of files, and add the GTID texts of closed files to the cache `texts`."""
+    """Convert a batch of binlog files to admin API models. Cache each closed file's formatted
+    previous-GTIDs text in `texts`.
+    """
     found = []
     for row, known, encoded, archived in taken:
         text = None

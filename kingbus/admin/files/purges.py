@@ -97,10 +97,10 @@ class PurgeOperations:
 
     @LeaderCall("POST", PURGE_PATH)
     async def purge_everywhere(self, request: schema.PurgeBinlogs, channel: str) -> str:
-        """Purge files on all members.
+        """Purge binlog files on all nodes, up to the file or time in the request.
 
-        The node that received the request lists the remaining files, because the list may be too
-        long for a call between members.
+        The remaining files are not returned, because their list may be too long for a call between
+        nodes. The node that received the request lists them itself.
         """
         number = self._channel(channel).relay.state.channel
         if request.to is not None:

@@ -1,5 +1,5 @@
-"""The routes that inspect this node's Raft log: checksums, the state at an index, and entries for a
-repair.
+"""The admin API routes that hash or read this node's Raft log, so that nodes can be compared and a
+damaged node can be repaired.
 
 To limit the load, each request covers only a part of the log, and requests run one at a time in a
 thread.
@@ -27,7 +27,9 @@ from kingbus.raft.types import Entry
 from kingbus.storage.errors import StorageError
 
 HASH_BYTES_MAX = 32 << 20
-"""The most bytes that one request hashes, which takes a fraction of a second at disk speed."""
+"""The maximum number of Raft log bytes that one request hashes. Hashing this much takes a fraction
+of a second.
+"""
 HASH_READ_CHUNK_BYTES = 4 << 20
 ENTRIES_BYTES_MAX = 4 << 20
 """The most bytes of Raft log entries in one reply. The first entry is always included, even if it

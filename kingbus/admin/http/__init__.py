@@ -1,10 +1,7 @@
 """The HTTP server of the admin API.
 
-| module | contains |
-|---|---|
-| `server`, `connection`, `tls` | sockets, HTTP/1.1 and HTTPS |
-| `access`, `callers`, `rules`, `audit_details` | who may do what, and what is audited |
-| `app`, `endpoints` | the routes, built from the records of the operations |
-| `answers`, `long_reply` | replies in the pinned format, and streamed ones |
-| `find_routes`, `page`, `api_page` | the search, the status page, and `/docs` |
+`server`, `connection` and `tls` handle sockets, HTTP/1.1 and HTTPS. `access`, `callers`, `rules`
+and `audit_details` authenticate, authorize and audit requests. `app` and `endpoints` build the
+FastAPI routes, and `answers` and `long_reply` encode replies. `find_routes` serves binlog searches,
+`page` the status page, and `api_page` the `/docs` page.
 """

@@ -69,8 +69,8 @@ certificate authority before they send a token, and for the web page, which cont
 the token and no data.
 """
 HEALTH_PATHS = frozenset({"/health", "/ready", PRIMARY_PATH})
-"""The paths that skip the checks against browsers. They reveal nothing useful to a web page, and
-load balancers may use any host name for them.
+"""The health check paths, which are exempt from the Origin and Host header checks. They reveal
+nothing useful to a malicious web page, and load balancers may use any host name for them.
 """
 CALLER_SCOPE_KEY = "kingbus.caller"
 """The key in a request's ASGI scope that holds the authenticated `Caller`."""
@@ -110,8 +110,8 @@ class AccessSettings:
     no token is configured.
     """
     get_cluster_auth_settings: Callable[[], Awaitable[Authentication]] | None = None
-    """Returns the cluster's authentication settings, which apply if this node itself requires
-    none.
+    """A function that returns the cluster-wide authentication settings of the admin API. They apply
+    if this node's own configuration requires no credentials.
     """
 
     @property
@@ -124,10 +124,11 @@ class AccessSettings:
     def browser_refusal_reason(
         self, headers: dict[bytes, bytes], *, is_front_page: bool = False
     ) -> str:
-        """Return why a request from a web page is refused, or an empty string if it is allowed.
+        """Check the request's Origin, Referer and Host headers against cross-site requests and DNS
+        rebinding. Return the reason for refusing it, or an empty string.
 
-        Anybody may link to the front page, because it contains no data and loading it has no
-        effect.
+        Links from other sites to the front page are allowed, because that page contains no data and
+        loading it has no effect.
         """
         host = headers.get(b"host", b"").decode("latin-1")
         is_link = is_front_page and headers.get(b"sec-fetch-mode", b"navigate") == b"navigate"
@@ -141,7 +142,9 @@ class AccessSettings:
         return ""
 
     def caller_for_token(self, token: bytes) -> Caller | None:
-        """Return the caller that this token stands for, or None for an unknown token."""
+        """Return the admin or read-only `Caller` if `token` equals this node's configured admin
+        token or read token, and otherwise None.
+        """
         for known, caller in (
             (self.token, ADMIN_TOKEN_CALLER),
             (self.read_token, READ_TOKEN_CALLER),
@@ -171,11 +174,11 @@ def _is_for_other_origin(headers: dict[bytes, bytes], host: str) -> bool:
 
 
 def _may_follow_link(headers: dict[bytes, bytes]) -> bool:
-    """Return whether the request comes from a browser that may have followed a foreign link.
+    """Return whether a browser may have sent this request by following a link from outside, which
+    is assumed unless `Sec-Fetch-Site` is `same-origin`.
 
-    That is any browser request which is not marked `same-origin`. The mark `none` survives
-    redirects, so a link in an email can lead anywhere. A page can also omit Referer and choose an
-    address, such as 0.0.0.0, for which the browser sends no fetch metadata.
+    The value `none` is not trusted, because it survives redirects from a link in an email. Without
+    that header, which browsers omit for addresses such as 0.0.0.0, the User-Agent decides.
     """
     site = headers.get(b"sec-fetch-site")
     if site is not None:
@@ -187,8 +190,8 @@ def _may_follow_link(headers: dict[bytes, bytes]) -> bool:
 def _reject_browser_connect_request(
     rule: AccessRule | None, query: bytes, headers: dict[bytes, bytes]
 ) -> None:
-    """Refuse a browser's GET request that names a server to connect to, because anybody can craft a
-    link.
+    """Raise ForbiddenError for a browser's GET request that would make this node connect to a
+    database server named in the URL, because an attacker could craft such a link.
     """
     if rule is None or rule.method not in READ_ONLY_HTTP_METHODS or not _may_follow_link(headers):
         return
@@ -381,7 +384,9 @@ class AccessMiddleware:
         refusal: str,
         **how: bool,
     ) -> None:
-        """Add a change to the audit log, before the reply is sent."""
+        """Write an admin API request and its outcome to the audit log, masking passwords in the
+        error text.
+        """
         if self._audit is not None:
             action = f"{scope['method']} {scope['path']}"
             await self._audit.record_request(
@@ -399,8 +404,8 @@ async def _perform_with_audit(
     perform: Callable[[AsgiSend], Awaitable[None]],
     note: Callable[..., Awaitable[None]],
 ) -> list[Message]:
-    """Perform a request and add it to the audit log. The reply is buffered and returned
-    afterwards.
+    """Run an admin request and write its outcome to the audit log. Return the buffered ASGI reply
+    messages, so that the client gets the reply only after the audit line is written.
     """
     if rule.dials is not None:
         # This request makes a node send the replication password to a database server. Write the
@@ -474,7 +479,9 @@ def _check_role(caller: Caller, method: str, rule: AccessRule | None) -> None:
 
 
 def _check_caller_channel(caller: Caller, rule: AccessRule, query: bytes, body: bytes) -> None:
-    """Check that a request concerns only the caller's channel."""
+    """Raise ForbiddenError if an account that is restricted to one replication channel sends a
+    request for another channel, or for all channels.
+    """
     named: Iterable[object] = ()
     match rule.channel:
         case "none":

@@ -28,7 +28,9 @@ async def threaded_success_response(data: object) -> JSONResponse:
 
 
 async def list_success_response(pieces: AsyncIterator[Sequence[BaseModel]]) -> Response:
-    """Build a successful reply from a list that may be long, encoding each batch in a thread."""
+    """Build the admin API's success reply, whose `data` is one JSON list of all the models that
+    `pieces` yields in batches. Each batch is encoded in a thread.
+    """
     written = [await trio.to_thread.run_sync(_encode_items, piece) async for piece in pieces]
     data = b",".join(written)
     return Response(b'{"message":"success","data":[%b]}' % data, media_type="application/json")

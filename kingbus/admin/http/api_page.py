@@ -44,7 +44,9 @@ def _operation_explanation(operation: Mapping[str, Any]) -> str:
 def _operation_input_names(
     operation: Mapping[str, Any], description: Mapping[str, Any]
 ) -> Iterator[str]:
-    """Yield an operation's query parameters and body fields, marking the required ones with `*`."""
+    """Yield the names of an API route's query parameters and body fields for the `/docs` page,
+    marking the required ones with `*`.
+    """
     for each in operation.get("parameters", ()):
         yield f"?{each['name']}={'*' if each.get('required') else ''}"
     content = operation.get("requestBody", {}).get("content", {})

@@ -93,9 +93,10 @@ class _MetricsRoute:
 
 
 class _LazyPathRouter:
-    """Gives each path its own FastAPI application, built at its first request.
+    """An ASGI router that builds a separate FastAPI application for each URL path when that path is
+    first requested.
 
-    Building all routes takes more than 100 ms, which every start of a node would wait for.
+    Building all routes in advance would delay every start of a node by more than 100 ms.
     """
 
     def __init__(self, routes: Sequence[Route], forward: Forward, *, version: str) -> None:
@@ -172,7 +173,8 @@ def _install_error_handlers(app: FastAPI) -> None:
         if status == 500:
             _log.error("request failed", error=error.explain())
         body = body_of(error)
-        # Repeat the code in a header for load balancers, which may not read the body.
+        # Repeat the machine-readable error code in an HTTP header, because load balancers may not
+        # read the body.
         headers = {"kingbus-code": body["code"]} if "code" in body else None
         return JSONResponse(portable(body), status_code=status, headers=headers)
 

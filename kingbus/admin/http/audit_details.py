@@ -16,8 +16,8 @@ from kingbus.admin.http.rules import READ_ONLY_HTTP_METHODS, AccessRule
 from kingbus.texts import escape_and_truncate
 
 _ADDRESS_CHARACTERS_MAX: Final = 300
-"""The limit for an address in the audit log, which exceeds the longest host name with scheme and
-port.
+"""The length at which a server address is truncated in the audit log. Any valid host name with
+scheme and port is shorter.
 """
 _USER_FIELDS: Final = ("user", "mysql_user", "queries_as")
 

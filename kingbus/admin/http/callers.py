@@ -49,7 +49,9 @@ class Logins(Protocol):
 
 
 class AuthRequirements(Protocol):
-    """The credentials that this node requires; implemented by `access.Access`."""
+    """The interface to this node's authentication settings for the admin API, such as its tokens.
+    `AccessSettings` implements it.
+    """
 
     @property
     def token(self) -> Secret | None: ...
@@ -77,11 +79,11 @@ class CallerAuthenticator:
         client: ConnectionTls,
         rule: AccessRule | None,
     ) -> Caller:
-        """Authenticate the sender of a request that comes from `host` for the route that `rule`
-        describes.
+        """Authenticate the sender of an admin API request. For changes and for access to binlog
+        data, first catch up with the Raft leader, so that a dropped account is noticed.
 
-        Raises UnauthorizedError, and UnavailableError if this node does not know the current
-        accounts.
+        Raises UnauthorizedError for bad credentials, and UnavailableError if this node cannot learn
+        the current accounts.
         """
         authorization = headers.get(b"authorization", b"")
         caller = await self.identify_from_local_accounts(authorization, host=host, client=client)
@@ -149,8 +151,8 @@ class CallerAuthenticator:
         raise UnauthorizedError("this needs a bearer token, or a name and a password", hint=hint)
 
     async def _cluster_authentication(self) -> Authentication:
-        """Return the cluster's authentication settings, or empty settings if this node has an
-        `auth` section.
+        """Return the cluster-wide authentication settings for the admin API. Return empty settings
+        if this node's own configuration already requires credentials.
         """
         if self._access.get_cluster_auth_settings is None or not self._access.allows_anonymous:
             return Authentication()

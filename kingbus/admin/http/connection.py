@@ -40,7 +40,7 @@ KEEP_ALIVE_IDLE_SECONDS_MAX = 75.0
 SEND_SECONDS_MAX = 60.0
 """The timeout for sending one part of an HTTP reply to the client."""
 CLOSE_SECONDS_MAX = 2.0
-"""The timeout for closing TLS and the connection."""
+"""The timeout for gracefully closing an HTTP connection, including its TLS shutdown."""
 SOCKET_IO_CHUNK_BYTES = 64 << 10
 
 
@@ -49,11 +49,10 @@ class _ClientGoneError(Exception):
 
 
 class HttpConnection:
-    """One client's HTTP connection.
+    """Serves the HTTP requests that arrive on one client connection.
 
-    `is_stopping` returns true once no more requests are accepted. `secure` is the TLS stream, if
-    any. A certificate that appears in `revoked` is refused on connections that are already open,
-    too.
+    `is_stopping` returns true once the server accepts no more requests. `secure` is the TLS stream,
+    if any. `revoked` returns the revoked client certificates, which are checked at every request.
     """
 
     def __init__(
@@ -229,7 +228,9 @@ class HttpConnection:
             nursery.cancel_scope.cancel()
 
     async def _detect_disconnect(self) -> None:
-        """Detect that the client disconnects while its reply is being produced."""
+        """Read from the socket while a reply is being produced, and signal the end of the request
+        if the client has closed the connection.
+        """
         try:
             data = bytes(await self._stream.receive_some(SOCKET_IO_CHUNK_BYTES))
         except trio.BrokenResourceError:
@@ -264,7 +265,9 @@ class HttpConnection:
             await self._send_http_event(h11.EndOfMessage())
 
     def _skip_unread_body(self) -> None:
-        """Skip the unread part of a body; the next request begins after it."""
+        """Discard the buffered part of the request body that the application did not read, so that
+        the connection can be reused for the next request.
+        """
         while self._http.their_state is h11.SEND_BODY:
             if self._http.next_event() is h11.NEED_DATA:
                 return
@@ -295,7 +298,9 @@ class HttpConnection:
         }
 
     async def _refuse(self, status: int, message: str) -> None:
-        """Send an error in the API's format, unless a reply has already begun."""
+        """Send an HTTP error with a JSON `message` and `Connection: close`. Do nothing if a reply
+        to this request has already begun.
+        """
         if self._http.our_state not in {h11.IDLE, h11.SEND_RESPONSE}:
             return
         body = json.dumps({"message": message}).encode()

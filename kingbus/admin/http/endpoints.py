@@ -41,14 +41,16 @@ _ERROR_STATUS_DESCRIPTIONS: Final = {
 
 
 def add_route_for_serving(app: FastAPI, route: Route, forward: Forward) -> None:
-    """Register a route without its OpenAPI description, which is slow to build and not needed to
-    answer.
+    """Add a route to the FastAPI application that serves requests. Omit the route's OpenAPI
+    metadata, which is slow to build.
     """
     app.add_api_route(route.path, _make_fastapi_endpoint(route, forward), methods=[route.method])
 
 
 def add_route_for_openapi(app: FastAPI, route: Route, forward: Forward) -> None:
-    """Add a route with everything that `/openapi.json` says about it."""
+    """Add a route with its summary, reply model and error statuses to the FastAPI application that
+    generates `/openapi.json`.
+    """
     responses: dict[int | str, dict[str, Any]] = {
         each: openapi_error_response(_ERROR_STATUS_DESCRIPTIONS[each])
         for each in route.error_statuses
@@ -142,7 +144,9 @@ def _make_fastapi_endpoint(route: Route, forward: Forward) -> Callable[..., Awai
 
 
 def _request_or_empty_body(request: object, route: Route) -> object:
-    """Return the request, or an empty request if an optional body is missing."""
+    """Return the parsed request body. If the client omitted an optional body, return the route's
+    body model with default values.
+    """
     return route.body() if request is None and route.body is not None else request
 
 

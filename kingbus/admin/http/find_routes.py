@@ -1,6 +1,6 @@
-"""`GET /binlog/find`: a search that sends results as it finds them, one JSON object per line.
-
-A search ends when its client disconnects. This module must not depend on what is searched for.
+"""The route `GET /binlog/find`, which searches the binary log for transactions and streams the
+matches as one JSON object per line. A search stops when its client disconnects. The matching logic
+belongs in other modules.
 """
 
 import json
@@ -36,8 +36,8 @@ from kingbus.search.whole_log import open_log_with_archive
 from kingbus.state.gaps import purged_before_first_file
 
 CONCURRENT_SEARCHES_MAX: Final = 2
-"""The most searches that one node runs at once. Each keeps a processor busy, and replicas have
-priority.
+"""The maximum number of concurrent binlog searches on one node. Each search occupies a CPU core,
+which must not slow down serving replicas.
 """
 NDJSON_MEDIA_TYPE: Final = "application/x-ndjson"
 QUERY_CHARACTERS_MAX: Final = 32 << 10
@@ -46,8 +46,8 @@ LEADER_WAIT_SECONDS_MAX: Final = 2.0
 is short, because a search also works without a leader.
 """
 ARCHIVE_READ_SECONDS_MAX: Final = 10.0
-"""The timeout for reading the changes to the archive's catalogue, or one chunk of an archived
-file.
+"""During a binlog search, the timeout for one read from the binlog archive: either refreshing its
+list of files, or fetching one chunk of a file.
 """
 
 _log = get_logger("admin")
@@ -108,15 +108,17 @@ class BinlogSearchRoutes:
             "to": to,
             "connection": str(connection),
         }
-        # Look up the channel first, so that an unknown channel raises NotFoundError before the
-        # reply begins.
+        # Validate the replication channel's name now, because a 404 cannot be sent once the
+        # streamed reply has begun.
         self._operations.channel(channel)
         question = SearchRequest(given, limit=limit, min_rows=min_rows)
         return _SearchReply(self._operations, channel, question, self._running)
 
 
 class _SearchReply(StreamedReply):
-    """A streamed reply that runs the search while it is being sent."""
+    """An HTTP response that runs a binlog search and streams each matching transaction as a JSON
+    line.
+    """
 
     def __init__(
         self,
@@ -135,7 +137,10 @@ class _SearchReply(StreamedReply):
         self._question = question
 
     async def _lag_warning(self) -> str:
-        """Return why this node may lack some of the requested transactions, or an empty string."""
+        """Return a warning if a binlog search may miss recent transactions, because the relay lags
+        behind the source or this node cannot confirm that it is current. Otherwise return an empty
+        string.
+        """
         until = self._question.moment or self._question.criteria.until
         with trio.move_on_after(LEADER_WAIT_SECONDS_MAX), suppress(KingbusError):
             receiver = await self._operations.sources.receiver(self._channel, wait=False)
@@ -182,8 +187,8 @@ class _SearchReply(StreamedReply):
         return log, ""
 
     async def _may_match_purged_files(self, log: ReadableBinlog) -> bool:
-        """Return whether files that have been purged from the log may contain matching
-        transactions.
+        """Return whether binlog files that this node has already purged could contain transactions
+        that match the search's time range and GTIDs.
         """
         criteria, files = self._question.criteria, log.state.files
         if not files or files[0].ordinal == 1:

@@ -1,5 +1,5 @@
-"""Streamed replies that take a long time. They end when the client disconnects or loses its
-rights.
+"""The base class for long-running streamed HTTP replies, which stop when the client disconnects or
+its credentials are no longer valid.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -43,16 +43,16 @@ class StreamedReply(Response):
         self._busy = busy
 
     async def write(self, send: AsgiSend) -> None:
-        """Send the reply. An error raised before `begin` becomes the reply, with its own HTTP
-        status.
+        """Stream the HTTP reply through `send`; subclasses implement this. An error raised before
+        `begin` is called becomes an ordinary HTTP error reply.
 
-        If the client has lost its rights, `send` raises an AdminError instead of sending a part.
-        After that only the last part can be sent, which may report the error.
+        If the client's credentials become invalid, `send` raises AdminError. Only the final chunk
+        can be sent after that, for example to report the error.
         """
         raise NotImplementedError
 
     async def begin(self, send: AsgiSend) -> None:
-        """Send status and headers."""
+        """Begin the streamed reply by sending the HTTP status 200 and the headers."""
         await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
 
     async def __call__(self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:

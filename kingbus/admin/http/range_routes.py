@@ -71,8 +71,8 @@ class BinlogRangeRoutes:
         ranges: Annotated[str, Query(max_length=QUERY_CHARACTERS_MAX)],
         channel: ChannelName = "",
     ) -> Response:
-        # Look up the channel first, so that an unknown channel raises NotFoundError before the
-        # reply begins.
+        # Validate the replication channel's name now, because a 404 cannot be sent once the
+        # streamed reply has begun.
         self._operations.channel(channel)
         ends = (
             list(map(int, re.split("[-,]", ranges)))
@@ -169,8 +169,8 @@ class _RangeReply(StreamedReply):
 
         async def send_line(line: Mapping[str, object], *, is_last: bool = False) -> None:
             held_back.extend(json.dumps(line).encode() + b"\n")
-            # Sending costs more than reading a small transaction, so small transactions are sent
-            # together.
+            # Buffer small amounts of event data before sending, because one network write costs
+            # more than reading a small transaction.
             if "data" in line and len(held_back) < _DATA_BYTES_PER_LINE:
                 return
             body = bytes(held_back)

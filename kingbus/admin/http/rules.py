@@ -1,8 +1,8 @@
-"""The access rule of each route: who may use it, and whether it changes anything or connects to a
-server.
+"""Derives each admin API route's access rule from its `Route` decorator: the required role, and
+whether the route changes anything or connects to a database server.
 
-Each rule is derived from the route's record. An account that is bound to a channel can use exactly
-the routes that accept the channel's name.
+An account that is restricted to one replication channel may use the routes that take a `channel`
+parameter.
 """
 
 from collections.abc import Iterable, Iterator
@@ -19,8 +19,8 @@ API's only path with a parameter.
 """
 
 ChannelLocation: TypeAlias = Literal["query", "body", "none", "all"]
-"""Where a request names its channel. "none" means that the request concerns no channel, and "all"
-that it cannot be limited to one channel.
+"""Where an admin request carries the replication channel's name: in the URL `query` or the JSON
+`body`. `none` means that the route involves no channel, and `all` that it covers all channels.
 """
 
 
@@ -40,7 +40,9 @@ class AccessRule:
 
     @property
     def is_audited(self) -> bool:
-        """Whether a request gets a line in the audit log."""
+        """Whether requests to this route are written to the audit log, because they change
+        something or make a node connect to a server.
+        """
         return self.changes or self.dials is not None
 
 

@@ -108,11 +108,11 @@ async def _close_without_reply(_stream: trio.SocketStream) -> None:
 def create_metrics_app(
     exposition: Callable[[], Awaitable[bytes]], admin: AsgiApp | None = None
 ) -> AsgiApp:
-    """Build the application for `metrics-addr`, which serves `/metrics` and the admin API's health
-    checks.
+    """Build the ASGI application for the metrics port (`metrics-addr`), which serves `/metrics` and
+    passes health checks on to the admin API. Load balancers thus need no access to the admin port.
 
-    Supervisors and load balancers thus need no access to the admin API. They may use any host name
-    for the node, so the headers by which the API recognizes browser pages are removed.
+    The request headers are dropped, so that the admin API's Host and Origin checks do not reject a
+    health check.
     """
 
     async def app(scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:

@@ -64,7 +64,9 @@ class PortTls:
 
 
 class _LingeringSocketStream(trio.abc.Stream):
-    """A socket that is closed only when the client has read everything, or after a timeout."""
+    """A socket stream whose `aclose` first shuts down the sending side and drains incoming data, so
+    that a TCP reset does not destroy a reply that the client has not read yet.
+    """
 
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
@@ -100,9 +102,11 @@ def connection_tls_details(stream: SecureStream | None) -> ConnectionTls:
 async def accept_tls_connection(
     stream: trio.SocketStream, tls: PortTls, port: str
 ) -> SecureStream | None:
-    """Perform the TLS handshake and return the encrypted stream, or None for permitted plain HTTP.
+    """Perform the server side of the TLS handshake and return the encrypted stream. Return None if
+    the client speaks plain HTTP and the port allows that.
 
-    Raises trio.BrokenResourceError for any other client, after sending an error if possible.
+    Raises trio.BrokenResourceError if the handshake fails or plain HTTP is not allowed, after
+    telling the client why if possible.
     """
     reason = f"TLS handshake not complete within {HANDSHAKE_SECONDS_MAX:.0f} s"
     with trio.move_on_after(HANDSHAKE_SECONDS_MAX):
@@ -131,8 +135,8 @@ async def accept_tls_connection(
 
 
 async def _handshake_or_send_alert(secure: SecureStream) -> None:
-    """Perform the handshake like `do_handshake`, but send a refused client OpenSSL's alert with the
-    reason.
+    """Perform the TLS handshake. If it fails, send the client OpenSSL's TLS alert with the reason,
+    which trio would otherwise discard, and re-raise the error.
     """
     try:
         await secure.do_handshake()

@@ -1,10 +1,7 @@
-"""The journal: what happened in the cluster, as the leader sees it.
+"""The event journal (`kingbus events`): a history of cluster events such as elections, failovers
+and disconnected replicas, written by the Raft leader.
 
-| module | contains |
-|---|---|
-| `observations` | the present state of the cluster |
-| `failovers` | the steps of a promotion, and what becomes of the old source |
-| `news` | which changes get a line |
-| `writer`, `reader` | replicating the lines, and reading them |
-| `webhook` | sending them to an external program |
+`observations` describes the current state, `failovers` describes the steps of a failover, and
+`news` decides which changes need an entry. `writer` appends the entries to the Raft log, `reader`
+serves them, and `webhook` posts them to an external URL.
 """

@@ -23,8 +23,8 @@ from kingbus.state.promotion import OPEN, PROMOTION_CALLED_OFF, PROMOTION_DONE, 
 from kingbus.texts import escape_and_truncate, format_count_with_noun
 
 GUARD_REASONS_WAIT_SECONDS: Final = 2.0
-"""How long the journal delays its lines about an automatic promotion, to wait for the failover
-process (the guard) to explain its choice of candidate.
+"""How long the event journal delays its entries about an automatic failover, so that the failover
+process can first report why it chose the new source.
 """
 LOGGED_CANCELLED_PROMOTIONS_MAX: Final = 3
 CALL_OFF_WINDOW_SECONDS: Final = 600.0
@@ -50,8 +50,8 @@ class PromotionJournal:
 
     @cached_property
     def _last_lines(self) -> Mapping[str, JournalLine]:
-        """The most recent journal line about each source or promotion step, keyed by the line's
-        subject.
+        """The latest event journal entry for each subject that concerns the source server, such as
+        `promotion 7/lost`, keyed by subject.
         """
         return {line.subject: line for line in self._journal if line.kind == KIND_SOURCE}
 
@@ -78,8 +78,8 @@ class PromotionJournal:
             yield from self._steps_after_source_switch(found)
 
     def awaits_guard_explanation(self, found: ObservedPromotion) -> bool:
-        """Return whether the journal should delay its lines about an automatic promotion, because
-        the failover process (the guard) has not yet explained its choice of candidate.
+        """Return whether the event journal should delay its entries about an automatic failover,
+        because the failover process has not yet reported why it chose the new source.
         """
         record = found.promotion_record
         is_explained = (
@@ -93,9 +93,8 @@ class PromotionJournal:
     def _observe_steps_before_switch(
         self, found: ObservedPromotion
     ) -> Iterator[JournalObservation]:
-        """Yield journal observations for the steps of a promotion before the relay switches
-        sources: the loss of the old source, the choice of the candidate, and making the old source
-        read-only.
+        """Yield event journal entries for the first steps of promoting a replica: the old source
+        was lost, a replica was chosen, and the old source was made read-only.
         """
         record = found.promotion_record
         if not self._should_record_promotion(found):
@@ -138,8 +137,9 @@ class PromotionJournal:
     def observe_undone_transactions(
         self, reports: Iterable[schema.Rewound]
     ) -> Iterator[JournalObservation]:
-        """Yield a journal observation for each server on which transactions were undone, naming the
-        transactions and the file with their copy.
+        """Yield an event journal entry for each `kingbus source rejoin --rewind`, which undoes
+        transactions that only a former source had. The entry names the GTIDs and the file that
+        holds their copy.
         """
         for each in reports:
             text = (
@@ -243,8 +243,8 @@ class PromotionJournal:
         )
 
     def _describe_write_pause(self, found: ObservedPromotion) -> str:
-        """Describe for how long a promotion paused writes. The time is an upper bound, measured
-        from before the writes stopped to after they resumed.
+        """Return a sentence that says for how long the database accepted no writes while a replica
+        was promoted to source. The duration is an upper bound.
         """
         record = found.promotion_record
         ended_at = min(found.ended_at or math.inf, record.time + 1, self._now)
@@ -369,8 +369,9 @@ def _append_time_to_state(state: str, seconds: float) -> str:
 
 
 def _parse_time_from_state(line: JournalLine | None) -> float:
-    """Parse the Unix time that is appended to a journal line's state, as in `lost, TIME`. Return 0
-    if the line or the time is missing.
+    """Parse the timestamp from an event journal entry whose state has the form `lost,
+    2025-01-01T12:00:00.0Z`, and return it as Unix time. Return 0 if there is no entry or no
+    timestamp.
     """
     if line is not None:
         with suppress(ValueError):

@@ -22,20 +22,20 @@ KIND_DATA_REPAIR: Final = "repair"
 KIND_WARNING: Final = "warning"
 
 SUBJECT_LINES_PER_MINUTE_MAX: Final = 4
-"""The most journal lines per minute about one member, source or replica, so that a flapping one
-does not fill the journal.
+"""The maximum number of event journal entries per minute about one node, source or replica, so that
+a server which keeps going up and down cannot flood the journal.
 """
 PURGE_ENTRY_INTERVAL_SECONDS: Final = 600.0
-"""The minimum interval between journal lines about purges. Once the reserved disk space
-(`reserve-data-size`) is full, every new binlog file causes a purge.
+"""The minimum interval between event journal entries about binlog purges. Once the disk quota
+(`reserve-data-size`) is full, every new binlog file causes a purge, which would flood the journal.
 """
 FORGET_SUBJECT_AFTER_SECONDS: Final = 3600.0
-"""How long the journal remembers a replica or warning that has disappeared. If it appears again
-later, it is reported as new.
+"""How long the event journal remembers the last state of a replica or warning that has disappeared.
+After that, a reappearance is reported as new.
 """
 REPLICAS_NAMED_PER_ENTRY_MAX: Final = 5
-"""If more than this many replicas change their state in the same way at once, they share one
-journal line.
+"""The maximum number of replicas that get separate event journal entries when they enter the same
+state at once. If there are more, one combined entry names only this many.
 """
 TEXT_CHARACTERS_MAX: Final = 500
 _STATE_REMOVED: Final = "removed"
@@ -69,12 +69,15 @@ class JournalObservation:
     name: str = ""
     is_normal_state: bool = True
     code: str = ""
-    """The code of the problem that this state represents, if any."""
+    """The machine-readable code of the health problem that this state indicates, such as
+    `member-down`, or empty.
+    """
 
     @property
     def key(self) -> JournalSubjectKey:
-        """The key under which the journal tracks this observation's state. Each warning has its own
-        key, even if its text changes.
+        """The (kind, subject, warning code) tuple that identifies the tracked item in the event
+        journal. The warning code keeps different warnings about one server apart, even when their
+        texts change.
         """
         code = self.code if self.kind == KIND_WARNING else ""
         # Unrelated warnings of one node can share the generic problem code `GENERIC_WARNING_CODE`.
@@ -89,8 +92,8 @@ class JournalObservation:
 
 @dataclass(frozen=True, slots=True)
 class _LastJournaledState:
-    """The state that the journal last reported about a member, source or replica, and when its
-    latest lines were written.
+    """The last state that the event journal recorded for a node, source or replica, with the times
+    of its recent entries for rate limiting.
     """
 
     observation: JournalObservation
@@ -136,10 +139,11 @@ class JournalChangeDetector:
         *,
         silent: Container[str] = (),
     ) -> list[JournalObservation]:
-        """Compare the current observations of one kind, such as members or replicas, with the
-        journal, and return those that need a new line.
+        """Return the observations, all of one `kind` such as nodes or replicas, whose state differs
+        from the last state in the event journal and needs a new entry.
 
-        `observations` must cover all subjects of this kind, except the subjects in `silent`.
+        A subject that is missing from `observations` counts as gone, unless it is listed in
+        `silent`.
         """
         is_first = kind not in self._kinds_seen
         self._kinds_seen.add(kind)
@@ -168,7 +172,9 @@ class JournalChangeDetector:
         return found
 
     def mark_as_recorded(self, observations: Iterable[JournalObservation], now: float) -> None:
-        """Record that journal lines have been written for these observations."""
+        """Remember these states as the latest ones in the event journal, so that they are not
+        reported again.
+        """
         for observation in observations:
             self._remember_reported_state(observation, now)
 
@@ -232,7 +238,9 @@ def build_journal_lines(
 
 
 def _combine_replicas(observations: Iterable[JournalObservation]) -> Iterator[JournalObservation]:
-    """Combine the observations of many replicas that connect or disconnect at once."""
+    """Merge the event journal entries of many replicas that enter the same state at once into a
+    single entry. Other entries pass through unchanged.
+    """
     alike: defaultdict[str, list[JournalObservation]] = defaultdict(list)
     for observation in observations:
         if observation.kind == KIND_REPLICA:

@@ -1,5 +1,5 @@
-"""Pure functions that describe the current state of members, sources, files and replicas for the
-journal.
+"""Pure functions that describe the current state of nodes, sources, binlog files and replicas, so
+that changes can be recorded in the event journal (`kingbus events`).
 """
 
 from collections.abc import Container, Iterator, Sequence
@@ -52,7 +52,9 @@ journal already records each of them as a state change of the node, source or re
 
 
 def observe_leader(cluster: Cluster, status: NodeStatus) -> Iterator[JournalObservation]:
-    """Yield the observation that this node is the leader in the current term."""
+    """Yield, for the event journal, the fact that this node is the Raft leader in the current
+    term.
+    """
     own = cluster.get(status.member_id)
     if own is not None:
         text = f"{own.name} leads in term {status.term}"
@@ -87,8 +89,8 @@ def members(
 def observe_replication_state(
     channel: str, state: RelayState, receiver: "ReceiverStatus"
 ) -> Iterator[JournalObservation]:
-    """Yield a journal observation that says whether the relay is replicating from a channel's
-    source, is stopped, or has an error.
+    """Yield, for the event journal, whether replication from this channel's source is running,
+    stopped or failing.
     """
     if state.source_config is None or not state.source_config.addresses:
         return
@@ -135,7 +137,9 @@ def observe_semi_sync_lapse(channel: str, receiver: "ReceiverStatus") -> Journal
 
 
 def purged(channel: str, state: RelayState) -> Iterator[JournalObservation]:
-    """Yield the name of a channel's oldest binlog file, which changes with each purge."""
+    """Yield the name of a replication channel's oldest binlog file as a state for the event
+    journal. When the name changes, the journal records a purge.
+    """
     if state.files:
         first = state.files[0].served_name
         text = f"{_channel_prefix(channel)}binlog files before {first} were purged"
@@ -149,8 +153,8 @@ def _channel_prefix(channel: str) -> str:
 def replicas(
     seen: Sequence["SeenReplica"], names: dict[int, str], archive: ArchiveData | None
 ) -> Iterator[JournalObservation]:
-    """Yield the state of each known replica of all channels. `names` maps channel numbers to
-    names.
+    """Yield each known replica's state, such as connected or disconnected, for the event journal.
+    `names` maps replication channel numbers to channel names.
     """
     shown = ReplicaNames(
         {"host": each.retention_need.host, "uuid": each.retention_need.replica} for each in seen
@@ -181,10 +185,9 @@ def replicas(
 
 
 def problems(findings: Sequence[Finding]) -> list[JournalObservation]:
-    """Convert health problems to journal warnings, except the problems that the journal already
-    records as the state of a member, source or replica.
-
-    Replicas with the same problem share one line.
+    """Convert health problems to warnings for the event journal. Skip problems such as
+    `member-down`, which the journal already records as state changes. Replicas with the same
+    problem share one warning.
     """
     found: dict[JournalSubjectKey, JournalObservation] = {}
     for each in group_findings(each for each in findings if each.plural):

@@ -45,7 +45,9 @@ class JournalReader:
 def select_journal_entries(
     held: Sequence[JournalLine], *, after: int, limit: int
 ) -> list[replies.JournalData]:
-    """Return the newest `limit` journal lines whose ids are greater than `after`, oldest first."""
+    """Return the newest `limit` entries of the cluster's event journal whose ids are greater than
+    `after`, oldest first.
+    """
     found = [line for line in held if line.time > after]
     return [
         replies.JournalData(

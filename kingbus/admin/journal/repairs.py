@@ -1,7 +1,6 @@
-"""Reports to the leader that a node has repaired its own stored data, so that the repair appears in
-the cluster's journal.
-
-A repair is over before the leader would notice it by itself.
+"""Reports to the Raft leader that a node has repaired its own damaged data, so that the repair
+appears in the event journal (`kingbus events`). Repairs finish too quickly for the leader's
+periodic checks to see them.
 """
 
 from collections import deque
@@ -37,8 +36,8 @@ class RepairReporter:
         transport.register(REPAIR_REPORT_RPC_METHOD, self._receive_repair_report)
 
     def record(self, text: str) -> None:
-        """Queue a report of a repair for the cluster's journal, unless the queue is full. `text` is
-        shown after the node's name.
+        """Queue a message for the event journal that this node has repaired its damaged data. The
+        journal shows `text` after the node's name. If the queue is full, the message is dropped.
         """
         with suppress(trio.WouldBlock):
             self._sender.send_nowait(text)

@@ -40,8 +40,8 @@ _log = get_logger("journal")
 
 
 class Webhook:
-    """Delivers journal lines to `url` as a JSON object in a POST. `token`, if any, is sent as a
-    bearer token.
+    """Posts the cluster's events (`kingbus events`) as JSON to the webhook `url`. `token`, if
+    given, is sent as a bearer token.
     """
 
     def __init__(
@@ -78,8 +78,8 @@ class Webhook:
             )
 
     async def run(self) -> None:
-        """Post new journal lines to the webhook every second while this node is the leader, until
-        cancelled.
+        """While this node is the Raft leader, check every second for new cluster events and post
+        them to the webhook. Runs until cancelled.
         """
         # Import httpx only here, because the import takes 100 ms and most nodes have no webhook.
         import httpx
@@ -93,8 +93,8 @@ class Webhook:
             while True:
                 term = await self._leadership.wait_ready()
                 await self._send_during_term(client, term)
-                # Clear the delivery problem when leadership ends, because this node no longer posts
-                # and could not notice a recovery.
+                # Clear the webhook's error once this node is no longer the Raft leader, because it
+                # stops posting and would otherwise report that error forever.
                 self._problem = ""
 
     async def _send_during_term(self, client: "httpx.AsyncClient", term: int) -> None:
@@ -123,7 +123,8 @@ class Webhook:
         try:
             async with client.stream("POST", self._url, json=body) as answer:
                 problem = "" if answer.is_success else f"status {answer.status_code}"
-        # Replace this exception with a plain message, because its own text would reveal the token.
+        # Hide the text of httpx's LocalProtocolError, because it quotes the invalid Authorization
+        # header and thus the webhook's token.
         except httpx.LocalProtocolError:
             problem = "the token has unprintable characters"
         except UnicodeError:

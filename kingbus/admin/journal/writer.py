@@ -41,10 +41,12 @@ if TYPE_CHECKING:
 CLUSTER_POLL_SECONDS: Final = 1.0
 REPLICA_CHECK_INTERVAL_SECONDS: Final = 5.0
 WARNING_CHECK_INTERVAL_SECONDS: Final = 30.0
-"""The interval between checks for warnings. It is long because each check queries all members."""
+"""How often the Raft leader checks the cluster's health for warnings to record in the event
+journal. The interval is long because each check queries all nodes.
+"""
 NEW_LEADER_WARNING_DELAY_SECONDS: Final = 5.0
-"""A new leader writes no warnings to the journal for this long, because it is still connecting to
-the source, and the failover processes (guards) are still connecting to it.
+"""A newly elected Raft leader records no warnings in the event journal for this long, because its
+connections to the source and the failover processes are still being set up.
 """
 
 _log = get_logger("journal")
@@ -78,7 +80,9 @@ class JournalWriter:
         self._clock = clock
 
     async def run(self) -> None:
-        """Check the cluster every second while this node leads, until cancelled."""
+        """While this node is the Raft leader, poll the cluster's state every second and append
+        changes to the event journal. Runs until cancelled.
+        """
         leadership = self._node.leadership
         while True:
             term = await leadership.wait_ready()
@@ -132,8 +136,8 @@ class JournalWriter:
     def _observe_channel_source(
         self, name: str, channel: Channel, now: float
     ) -> Iterator[JournalObservation]:
-        """Yield journal observations about a channel's source, its promotions and its former
-        sources, in chronological order.
+        """Yield, for the event journal, the state of one channel's replication, the steps of its
+        recent failovers, and the state of the replaced source servers, in chronological order.
         """
         source, state = channel.source, channel.relay.state
         receiver, evidence = source.receiver_status(), source.promotions.evidence
@@ -173,8 +177,8 @@ class JournalWriter:
     async def _replicate_journal_lines(
         self, news: JournalChangeDetector, found: Sequence[JournalObservation]
     ) -> bool:
-        """Replicate the journal lines. Return False if that fails, in which case the next check
-        tries again.
+        """Append event journal entries for the changes in `found` to the Raft log. Return False if
+        that fails; the next poll then finds the same changes again.
         """
         state, now = self._relays.state, self._clock()
         last = state.journal[-1].time if state.journal else 0

@@ -1,9 +1,7 @@
-"""Operations on the cluster key and on certificates.
+"""Admin operations for the cluster key, which encrypts stored passwords, and for TLS certificates.
 
-| module | contains |
-|---|---|
-| `cluster_key` | how every member gets the key |
-| `rotation` | the routes: changing key and authority, issuing and revoking certificates |
-| `client_certificates`, `listener_certificate` | the certificates of clients and of listeners |
-| `announcements` | what the leader proposes by itself |
+`cluster_key` distributes the key to all nodes. `rotation` has the routes that rotate the key and
+the certificate authority, and that issue and revoke certificates. `client_certificates` and
+`listener_certificate` manage the certificates of clients and of the ports for replicas.
+`announcements` writes the initial key and certificate records to the Raft log.
 """

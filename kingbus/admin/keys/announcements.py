@@ -19,8 +19,8 @@ class KeyAndCertificateAnnouncer:
         self._relays = relays
 
     async def announce_key(self, secret: ClusterSecret) -> None:
-        """Record in the Raft log which cluster key is in use, by its id and a check value. If
-        several nodes propose a key, the first in the log wins.
+        """Write the id of the cluster's encryption key, and a value for verifying that key, to the
+        Raft log. If several nodes propose a key, the first entry wins.
         """
         await self._propose_and_wait(Command(cluster_key=secret.announce()))
 

@@ -1,9 +1,9 @@
-"""Certificates for clients: replicas and tools whose account has a REQUIRE clause, and users of the
-API.
+"""Issues TLS client certificates, for admin API users and for replicas whose account has a REQUIRE
+clause.
 
-The cluster's certificate authority signs the certificates, while the clients create and keep their
-private keys. The log's `ClusterKey` record lists the clients' names, which are needed to revoke
-certificates and to rotate the authority.
+The cluster's certificate authority signs each client's public key; the private key stays with the
+client. The clients' names are recorded in the Raft log (`ClusterKey`), which is needed for revoking
+certificates and rotating the authority.
 """
 
 import time
@@ -21,8 +21,8 @@ from kingbus.security.authority import AuthorityLineage, ClientKey, ClusterCerti
 from kingbus.security.revocations import Revocations
 
 CERTIFIED_CLIENT_NAMES_MAX: Final = 1000
-"""The most client names that may have valid certificates. The limit exists because each name adds
-up to 75 bytes to every stored copy of the cluster's state.
+"""The maximum number of client names with valid TLS certificates. Each name adds up to 75 bytes to
+every Raft snapshot.
 """
 CA_ROTATIONS_MAX: Final = 2
 """A client certificate is no longer valid after this many rotations of the cluster's certificate
@@ -31,7 +31,10 @@ authority, unless an operator's CA file still names the old authority.
 
 
 async def wait_for_ca_lineage(keys: KeyDistribution) -> AuthorityLineage:
-    """Return the current certificate authority and its predecessors. Raises UnavailableError."""
+    """Return the cluster's current and former certificate authorities, after waiting for the
+    cluster key from which they are derived. Raises UnavailableError if this node does not get the
+    key in time.
+    """
     await keys.wait_for_cluster_key()
     lineage = keys.client_ca_history
     assert lineage is not None, "it follows from the key"
@@ -41,9 +44,8 @@ async def wait_for_ca_lineage(keys: KeyDistribution) -> AuthorityLineage:
 def issue_client_certificate(
     authority: ClusterCertificateAuthority, revoked: Revocations, request: schema.IssueCertificate
 ) -> dict[str, Any]:
-    """Issue a certificate for a client, even if earlier ones with its name were revoked.
-
-    Raises BadRequestError for an unusable key.
+    """Sign a TLS client certificate for the public key in the request. Earlier revocations of the
+    same name do not affect the new certificate. Raises BadRequestError for an unusable public key.
     """
     key = _parse_client_public_key(request.public_key)
     now = datetime.now(UTC)
@@ -71,8 +73,9 @@ def _parse_client_public_key(pem: str) -> ClientKey:
 
 
 def record_issued_certificate(announced: ClusterKey, name: str, *, ttl: int) -> None:
-    """Record that a certificate was issued to `name`. Raises ConflictError if there are too many
-    names.
+    """Add the client `name` and its certificate's expiry time to the list of issued TLS
+    certificates in `announced`. Raises ConflictError if too many other names have valid
+    certificates.
     """
     now = int(time.time())
     others = [each for each in announced.issued if each.name != name and each.expires > now]

@@ -33,8 +33,8 @@ _log = get_logger("admin")
 
 CLUSTER_KEY_RPC_METHOD = "cluster-key"
 _KEY_REQUEST_SECONDS_MAX = 3.0
-# This limits the wait for the cluster key. The first leader of a new cluster announces the key
-# within seconds.
+# How long an operation waits for this node to get the cluster's encryption key. In a new cluster,
+# the first Raft leader creates that key within seconds.
 KEY_WAIT_SECONDS_MAX = 5.0
 
 
@@ -69,12 +69,14 @@ class KeyDistribution:
         self._known = Broadcast()
         self._committed_at_start = 0
         self.is_needed = False
-        """Whether any operation on this node has waited for the cluster key."""
+        """Whether any operation on this node has asked for the cluster's encryption key through
+        `wait_for_cluster_key`.
+        """
 
     @property
     def secret(self) -> ClusterSecret | None:
-        """The cluster key, or None until this node has verified its key against the key id and
-        check value in the Raft log.
+        """The cluster's encryption key, or None until this node has verified that its key is the
+        one whose id the Raft log records.
         """
         if self._secret is None or self._verified is None:
             return None
@@ -82,8 +84,9 @@ class KeyDistribution:
 
     @property
     def expected_cluster_key(self) -> ClusterSecret | None:
-        """The cluster key that this node expects to use. A key from `cluster-key-file` is returned
-        even before the Raft log has confirmed it.
+        """The cluster's encryption key, or None if this node has no usable key yet. Unlike
+        `secret`, this returns a key from `cluster-key-file` even before it has been verified
+        against the Raft log.
         """
         return self._secret if self._configured is not None else self.secret
 
@@ -136,12 +139,14 @@ class KeyDistribution:
 
     @property
     def is_configured(self) -> bool:
-        """Whether the key comes from `cluster-key-file`."""
+        """Whether the operator supplies the cluster's encryption key in `cluster-key-file`, rather
+        than the cluster generating it.
+        """
         return self._configured is not None
 
     async def wait_for_cluster_key(self) -> ClusterSecret:
-        """Wait for the cluster key and return it. Raises UnavailableError if it does not arrive in
-        time.
+        """Wait until this node has the cluster's encryption key, and return the key. Raises
+        UnavailableError after `KEY_WAIT_SECONDS_MAX`.
         """
         self.is_needed = True
         with trio.move_on_after(KEY_WAIT_SECONDS_MAX):
@@ -151,8 +156,9 @@ class KeyDistribution:
         raise UnavailableError("this node does not have the cluster key yet")
 
     async def export_keys_for_peer(self) -> bytes:
-        """Return the cluster key for a joining node, followed by the former key during a rotation,
-        in the format of `ClusterSecret.from_peer_reply`. Waits briefly if this node has no key yet.
+        """Return the cluster's encryption key as bytes for another node, followed by the former key
+        if a rotation is in progress. Waits briefly if this node has no key yet.
+        `ClusterSecret.from_peer_reply` parses the result.
         """
         secret, trust = await self.wait_for_cluster_key(), self.peer_certificate_authorities
         if trust is None or trust.next_secret is None:
@@ -162,10 +168,11 @@ class KeyDistribution:
         return secret.key + trust.secret.key
 
     async def load(self) -> None:
-        """Load the key from `cluster-key-file` or from the data directory, if there is one.
+        """At startup, load the cluster's encryption key from `cluster-key-file` or the data
+        directory, if present.
 
-        Raises SecretError if the file is unusable, and WrongKeyError if a configured key is not the
-        key that the log announces.
+        Raises SecretError if the file is unusable, and WrongKeyError if `cluster-key-file` lacks
+        the key whose id the Raft log records.
         """
         self._committed_at_start = self._node.known_commit
         announced = self._state().cluster_key
@@ -192,8 +199,8 @@ class KeyDistribution:
             self._verified = copy_protobuf_message(announced)
 
     async def reload_key_file(self) -> None:
-        """Reread `cluster-key-file` to pick up further keys. After a SecretError nothing has
-        changed.
+        """Reread `cluster-key-file` to pick up keys that an operator has added for a rotation. If
+        the file is unusable, raise SecretError and keep the loaded keys.
         """
         if self._configured is None or self._secret is None:
             return
@@ -215,10 +222,11 @@ class KeyDistribution:
         return await self._read_key_file()
 
     async def step(self) -> None:
-        """Load, announce or request the cluster key, whichever is needed. This does not block for
-        long.
+        """Do one round of making sure that this node has the cluster's encryption key: create the
+        key if this node leads a new cluster, or else verify the local key or fetch it from another
+        node.
 
-        Raises WrongKeyError if a configured key is not the announced key.
+        Raises WrongKeyError if `cluster-key-file` lacks the key whose id the Raft log records.
         """
         announced = self._state().cluster_key
         if announced is None:
@@ -239,10 +247,8 @@ class KeyDistribution:
             await self._install_verified_key(secret, announced)
 
     def _may_be_outdated_announcement(self, announced: ClusterKey) -> bool:
-        """Return whether the key that the Raft log names may be outdated, because this node is
-        still applying old entries.
-
-        The node may already have a newer key, whose log entry it has not applied yet.
+        """Return whether `announced` may describe an old cluster key, because this node is still
+        replaying the Raft log and its key file already holds a newer key.
         """
         node, secret = self._node, self._secret
         if secret is None or secret.key_id in {announced.key_id, announced.former_id}:
@@ -292,8 +298,8 @@ class KeyDistribution:
     async def _create_and_announce_key(self) -> None:
         if self._secret is None:
             secret = ClusterSecret.generate()
-            # Store the key before announcing it, because everything encrypted with it must stay
-            # readable.
+            # Save the new key to disk before publishing its id in the Raft log, so that a crash
+            # cannot lose a key that is already in use.
             await self._runner(secret.store, self._path)
             self._secret = secret
         await self._announce(self._secret)
@@ -302,7 +308,8 @@ class KeyDistribution:
     async def _request_key_from_peers(self, announced: ClusterKey) -> ClusterSecret | None:
         status = self._node.status()
         others = [member.id for member in self._node.cluster if member.id != status.member_id]
-        # Ask the leader first, because it already uses the key.
+        # Request the cluster key from the Raft leader first, because the leader is the most likely
+        # to have it.
         others.sort(key=lambda member_id: member_id != status.leader_id)
         for member_id in others:
             try:
@@ -321,7 +328,9 @@ class KeyDistribution:
         return None
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
-        """Answer another member's request for the key; the transport allows only members."""
+        """Send the cluster's encryption key to a node that requests it. The transport layer has
+        already checked that the caller is a cluster member.
+        """
         if self.secret is None:
             raise CallRefusedError(404, "this member does not have the cluster key yet")
         return await self.export_keys_for_peer()

@@ -1,9 +1,10 @@
-"""Provides one TLS certificate for the listeners of all members, without any configuration.
+"""Provides a generated TLS certificate that all nodes present to replicas, so that TLS needs no
+configuration.
 
-The log stores the certificate, with its private keys encrypted by the cluster key. If the log has
-no certificate when a member starts, the member creates one. The first leader stores its certificate
-in the log, and the other members then use that certificate. While any member is too old for this
-command, each member uses its own certificate.
+The Raft log stores the certificate, with its private keys encrypted by the cluster key. A node that
+finds none at startup generates one; the first leader's certificate is then stored and adopted by
+all nodes. While any node's kingbus version is too old for this, each node keeps its own
+certificate.
 """
 
 from collections.abc import Awaitable, Callable
@@ -75,16 +76,17 @@ class ListenerCertificate:
             )
 
     async def maintain_certificate(self) -> None:
-        """On the leader, store, re-encrypt or renew the cluster's TLS certificate for the replica
-        ports, if necessary. This does not block for long.
+        """Install the cluster's TLS certificate for replica connections from the Raft log. On the
+        leader, also store the certificate if it is missing there, re-encrypt it after a key
+        rotation, or renew it before it expires.
         """
         await self._install_stored_certificate()
         secret, shown = self._keys.secret, self._shown
         if secret is None or shown is None or not self._node.leadership.is_ready:
             return
         if self._lowest_version() < SERVER_CERTIFICATE_VERSION:
-            # Do not store the certificate while any node runs a version that does not understand
-            # the command.
+            # Do not write the certificate to the Raft log yet, because some node runs a kingbus
+            # version that cannot apply such an entry.
             return
         if self._state().server_certificate is None:
             await self._announce(shown.to_encrypted_record(secret))

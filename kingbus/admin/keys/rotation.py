@@ -62,19 +62,19 @@ _log = get_logger("admin")
 KEY_IDS_VERSION: Final = version_needed(
     Command(member_attributes=MemberAttributes(key_ids=["some"]))
 )
-"""The lowest Raft command version with which nodes can report the ids of the cluster keys that they
-have.
+"""The minimum Raft log format version that all nodes must support before a node may publish the ids
+of the encryption keys that it holds.
 """
 REVOKE_BY_SERIAL_MIN_VERSION: Final = version_needed(
     Command(cluster_key=ClusterKey(revoked=[RevokedCertificates(serial_prefix=1)]))
 )
 FORMER_AUTHORITIES_MAX: Final = 4
-"""How many former certificate authorities are kept for clients that still trust them. Each adds 1
-kB to every stored copy of the cluster's state.
+"""How many former CA certificates are kept, so that clients which still trust one can verify its
+successor. Each adds 1 kB to every Raft snapshot.
 """
 REVOKED_MAX: Final = 100
-"""The most client names whose certificates may be revoked. Each adds up to 85 bytes to every stored
-copy of the cluster's state.
+"""The maximum number of client names on the list of revoked TLS certificates. Each adds up to 85
+bytes to every Raft snapshot.
 """
 _CERTIFICATES_PATH: Final = "/authority/certificates"
 CLIENTS_IN_ERROR_MAX: Final = 10
@@ -82,9 +82,10 @@ CLIENTS_IN_ERROR_MAX: Final = 10
 
 
 class KeyRotationOperations:
-    """The admin operations for the cluster key, the certificate authority and client certificates.
+    """The admin operations that rotate the cluster's encryption key and certificate authority, and
+    that issue and revoke TLS client certificates.
 
-    `reseal_passwords` re-encrypts the password of every channel's source with the current key.
+    `reseal_passwords` re-encrypts the replication passwords of all channels with the current key.
     """
 
     TAG = "keys"
@@ -101,7 +102,9 @@ class KeyRotationOperations:
         self._relays = relays
         self.keys = keys
         self.resealers = [reseal_passwords]
-        """Functions that each re-encrypt one kind of stored password with the current key."""
+        """The functions that a key rotation calls to re-encrypt the stored passwords with the new
+        key, one for each kind of password.
+        """
         self._lock = trio.Lock()
 
     @Route(
@@ -113,8 +116,9 @@ class KeyRotationOperations:
         reveals_no_channel_data=True,
     )
     def authority(self) -> replies.AuthorityData:
-        """Return the certificate authorities that verify members and admin APIs. Raises
-        UnavailableError.
+        """Return the cluster's current and former CA certificates, with which clients verify the
+        nodes. Raises UnavailableError if this node lacks the cluster key from which the CA is
+        derived.
         """
         lineage = self.keys.client_ca_history
         if lineage is None:
@@ -154,11 +158,11 @@ class KeyRotationOperations:
         )
 
     async def _current_key_after_catch_up(self) -> ClusterKey | None:
-        """Wait until this node is up to date, and return the Raft log's record of the current
-        cluster key.
+        """Wait until this node has caught up with the Raft log, and return the record of the
+        cluster's current encryption key.
 
-        A lagging member would name a key that is already replaced, and its request would change
-        nothing.
+        A lagging node would otherwise ask the leader to rotate a key that was already replaced, and
+        the leader would ignore that request.
         """
         try:
             await catch_up(self._node)
@@ -170,8 +174,8 @@ class KeyRotationOperations:
         return self._relays.state.cluster_key
 
     async def _add_current_key_id(self, request: schema.RotateKey) -> schema.RotateKey:
-        """Add the current key's id to the request, so that a repeated request does not rotate a
-        second time.
+        """Add the id of the cluster's current encryption key to a request to rotate it. If the
+        request is then resent, the leader sees that this key is gone and does not rotate again.
         """
         key = await self._current_key_after_catch_up()
         if key is None or request.key_id:
@@ -302,7 +306,10 @@ class KeyRotationOperations:
         reply=replies.IssuedCertificateData,
     )
     async def issue(self, request: schema.IssueCertificate) -> dict[str, Any]:
-        """Issue a certificate for a client. Raises BadRequestError and ConflictError."""
+        """Sign a TLS client certificate with the cluster's CA, and record the client's name. Raises
+        BadRequestError for an unusable public key, and ConflictError if too many names have
+        certificates.
+        """
         async with self._lock:
             secret, announced = (
                 await self.keys.wait_for_cluster_key(),
@@ -329,10 +336,10 @@ class KeyRotationOperations:
         reply=list[replies.ClientCertificateData],
     )
     async def revoke(self, request: schema.RevokeCertificate) -> list[dict[str, Any]]:
-        """Revoke all client certificates that have been issued to this name so far.
+        """Revoke all TLS client certificates that were issued to `request.name` so far.
 
-        Raises NotFoundError if none is known, unless forced. Forcing is useful because another
-        cluster with the same key may have issued certificates.
+        Raises NotFoundError if no certificate is known for that name, unless `force` is set. That
+        option exists because another cluster with the same key may have issued certificates.
         """
         async with self._lock:
             # Wait for the cluster key, because a new cluster has none until after its first
@@ -373,10 +380,9 @@ class KeyRotationOperations:
         return RevokedCertificates(name=name, time=max(now, self.revoked.times.get(name, 0) + 1))
 
     async def step(self) -> None:
-        """Advance a key rotation on the leader: re-encrypt the stored secrets, and then complete
-        the rotation.
-
-        This does not block for long, and does nothing if no rotation is in progress.
+        """On the Raft leader, continue a rotation of the cluster's encryption key: re-encrypt the
+        stored secrets, and retire the former key once all nodes use the new one. Do nothing if no
+        rotation is in progress.
         """
         announced, secret = self._relays.state.cluster_key, self.keys.secret
         if announced is None or secret is None or secret.key_id != announced.key_id:
@@ -387,8 +393,8 @@ class KeyRotationOperations:
             await reseal()
         certificate = self._relays.state.server_certificate
         if certificate is not None and certificate.key.key_id != secret.key_id:
-            # Do not complete the key rotation until `ListenerCertificate` has re-encrypted the
-            # listeners' certificate with the new key.
+            # Wait with completing the key rotation until `ListenerCertificate` has re-encrypted the
+            # private key of the TLS certificate that is presented to replicas.
             return
         if self._members_not_using(announced.key_id):
             return
@@ -433,7 +439,9 @@ class KeyRotationOperations:
             _log.info("join token revoked, because the cluster key has changed", id=token.id)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield a problem that names the members for which a key rotation is waiting."""
+        """During a rotation of the cluster's encryption key, yield a health problem that names the
+        nodes which have not switched to the new key yet.
+        """
         announced = self._relays.state.cluster_key
         if announced is None or not announced.former_id:
             return
@@ -490,7 +498,7 @@ class KeyRotationOperations:
 
 
 def members_without_key(key_id: str, cluster: Cluster, state: RelayState) -> list[str]:
-    """Return the names of the members that have not announced that they have this key."""
+    """Return the names of the nodes that have not reported having the encryption key `key_id`."""
     known = state.members
     return sorted(
         member.name
@@ -526,8 +534,8 @@ def _rotated_authority_reply(announced: ClusterKey) -> dict[str, Any]:
 def _check_client_certs_survive(
     announced: ClusterKey, request: schema.RotateKey | schema.RotateAuthority
 ) -> None:
-    """Raise ConflictError if the rotation would invalidate client certificates, unless it is
-    forced.
+    """Raise ConflictError if rotating the cluster key or the certificate authority would invalidate
+    TLS client certificates that are still valid, unless the request has `force`.
     """
     ended = clients_expiring_at_next_rotation(announced)
     if ended and not request.force:

@@ -1,8 +1,5 @@
-"""Operations on the membership.
+"""Admin operations on the membership of the Raft cluster.
 
-| module | contains |
-|---|---|
-| `changes` | listing, adding, removing and replacing members; transferring leadership |
-| `renewal` | replacing a member that lost its data by one of the same name |
-| `join_tokens` | joining with a token |
+`changes` lists, adds and removes nodes and transfers leadership. `renewal` replaces a node that
+lost its data. `join_tokens` lets a new node join with a one-time token.
 """

@@ -1,4 +1,6 @@
-"""The members: listing, adding, moving, removing and replacing them, and choosing the leader."""
+"""The admin API routes that list, add, update, remove and replace the nodes of the Raft cluster,
+and that transfer leadership.
+"""
 
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable
@@ -39,8 +41,8 @@ _log = get_logger("admin")
 
 
 def member_list_from_state(applied: AppliedState, _body: object) -> list[dict[str, Any]]:
-    """Build the member list from the applied state, as the leader returns it for most membership
-    changes.
+    """Build the list of cluster members from this node's own state. It serves as the reply to a
+    membership change that succeeded although the leader's reply was lost.
     """
     found = views.describe_members(applied.cluster, applied.cluster_wide_state)
     return [member.model_dump(by_alias=True) for member in found]
@@ -58,11 +60,11 @@ def _was_member_replaced(applied: AppliedState, body: Any) -> bool:
 
 
 class MemberOperations:
-    """The admin operations that list and change the cluster's members.
+    """The admin operations that list and change the nodes of the Raft cluster.
 
-    `name` is this node's name. `dial_back` checks that a joining node can be reached, and `drain`
-    makes a member send its replicas to other members. `source_problems` returns the problems of all
-    receivers.
+    `name` is this node's name. `dial_back` checks that a joining node is reachable, and `drain`
+    makes a node send its replicas to other nodes. `source_problems` returns the replication
+    problems of all channels.
     """
 
     TAG = "members"
@@ -158,14 +160,16 @@ class MemberOperations:
         ),
     )
     async def add(self, request: schema.AddMember) -> list[dict[str, Any]]:
-        """Add a member. Repeating this is not an error."""
+        """Add a node to the Raft cluster and return the list of members. A joining node can safely
+        repeat its request.
+        """
         is_added = await self.check_new_member(request)
         await revoke_used_tokens(self._node, self._relays, request.name)
         return await self.add_checked_member(request, is_added=is_added)
 
     async def check_new_member(self, request: schema.AddMember) -> bool:
-        """Raise an error if this member cannot be added. Return whether an earlier attempt already
-        added it.
+        """Check that a joining node has the right cluster key and is reachable at its peer URL, and
+        raise an error if not. Return whether an earlier attempt has already added the node.
         """
         await self._check_joiner_cluster_key(request)
         if not request.dial_back:
@@ -197,8 +201,8 @@ class MemberOperations:
         return self._member_list_as_json()
 
     async def _check_joiner_cluster_key(self, request: schema.AddMember) -> None:
-        """Check the joining node's cluster key, because a member that cannot decrypt the passwords
-        stops.
+        """Raise ConflictError if the joining node is configured with a different encryption key
+        than the cluster's. Such a node could not decrypt the stored passwords and would shut down.
         """
         if not request.key_id:
             return
@@ -227,7 +231,8 @@ class MemberOperations:
     async def update(self, request: schema.UpdateMember) -> list[dict[str, Any]]:
         member = self._find_member(request.name)
         if member.peer_urls == (normalize_url(request.new_peer_url),):
-            # Succeed without a change if an earlier attempt has already moved the member.
+            # The member already has the requested peer URL, perhaps from an earlier attempt, so
+            # there is nothing to change.
             return self._member_list_as_json()
         await self._node.membership.update(member.id, [request.new_peer_url])
         _log.info("member moved", name=member.name, peer_url=request.new_peer_url)
@@ -236,8 +241,8 @@ class MemberOperations:
     async def _audit_own_removal(
         self, request: schema.RemoveMember | schema.ReplaceMember, call: HttpRequestContext
     ) -> schema.RemoveMember | schema.ReplaceMember:
-        """Audit a request to remove this node in advance, because a removed node cannot write to
-        the audit log.
+        """If the request removes this very node from the cluster, write its audit log entry now,
+        because a removed node can no longer write to the audit log.
         """
         member_id = request.id if isinstance(request, schema.RemoveMember) else None
         own_id = schema.member_id_text(self._node.status().member_id)
@@ -384,8 +389,8 @@ class MemberOperations:
 
 
 def _check_requested_join_role(request: schema.AddMember, known: Member) -> None:
-    """Raise ConflictError if a member that joins again already has a different role than it
-    requests.
+    """When a node repeats its join request, raise ConflictError if it now asks to be a Raft learner
+    but was added as a voter, or the reverse.
     """
     if request.learner and not (known.learner and not known.promote):
         is_now = "will become a voter" if known.learner else "is already a voter"

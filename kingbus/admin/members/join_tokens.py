@@ -66,9 +66,10 @@ _log = get_logger("admin")
 
 
 class JoinTokens:
-    """Lists, creates, revokes and accepts join tokens.
+    """The admin operations for the one-time tokens with which new nodes join the cluster.
 
-    `encrypts` says whether this member uses TLS with its peers. Without TLS, no token can be used.
+    `encrypts` says whether this node uses TLS with other nodes. Tokens require TLS, because a
+    joining node is sent the cluster's encryption key.
     """
 
     TAG = "members"
@@ -108,8 +109,9 @@ class JoinTokens:
         error_statuses=CHANGE_ERROR_STATUSES,
     )
     async def create(self, request: schema.CreateToken) -> replies.NewTokenData:
-        """Create a join token, generating the secret unless the client did. The leader gets only
-        the hash.
+        """Create a one-time token with which a node can join the cluster. Generate the token's
+        secret unless the client sent its own secret's hash. Only the hash is sent to the Raft
+        leader.
         """
         secret = None if request.secret_hash else new_secret()
         if secret is not None:
@@ -122,7 +124,9 @@ class JoinTokens:
 
     @LeaderCall("POST", _JOIN_TOKENS_PATH, needs_peer_port=True)
     async def store(self, request: schema.CreateToken) -> dict[str, Any]:
-        """Store a new token. Repeating this with the same secret is not an error."""
+        """On the leader, write a new join token's hash and expiry time to the Raft log, and return
+        the token's description. Repeating the call with the same secret is safe.
+        """
         if not self._encrypts:
             raise ConflictError(
                 "a node that joins with a token gets the cluster key over TLS, but tls.peer.mode"
@@ -161,7 +165,9 @@ class JoinTokens:
         ),
     )
     async def revoke(self, request: schema.NameToken) -> str:
-        """Revoke a token. Raises NotFoundError."""
+        """Revoke a join token, so that no node can join the cluster with it. Raises NotFoundError
+        for an unknown id.
+        """
         if request.id not in self._relays.state.join_tokens:
             raise NotFoundError(f"no such join token: {request.id}", hint="kingbus token list")
         await self._propose_join_token(JoinToken(id=request.id, revoked=True))
@@ -186,8 +192,8 @@ class JoinTokens:
         build_reply_method=_add_client_ip_to_reply,
     )
     async def introduce(self, request: schema.NameToken) -> dict[str, Any]:
-        """Return the certificate authority and the peer URLs that a node needs before it presents
-        its token.
+        """Return the cluster's CA certificate and peer URLs to a node that wants to join, so that
+        it can verify the cluster before it sends its join token's secret.
         """
         self._find_join_token(request.id)
         lineage = await wait_for_ca_lineage(self._keys)
@@ -217,10 +223,11 @@ class JoinTokens:
         ),
     )
     async def admit(self, request: schema.AdmitMember) -> list[dict[str, Any]]:
-        """Add the node that presents the token, and return the members.
+        """On the leader, add a node that presents a valid join token to the cluster, and return the
+        list of members.
 
-        Repeating this for the same node is not an error. The token is marked as used before the
-        node is added, so that one token never adds two nodes.
+        The same node may repeat the request. The token is marked as used before the node is added,
+        so that one token can never add two nodes.
         """
         token = self._require_usable_token(request)
         learner = token.learner or request.member.learner
@@ -242,8 +249,9 @@ class JoinTokens:
         return await self._members.add_checked_member(member, is_added=is_added)
 
     def _check_name_and_url_unused(self, request: schema.AddMember) -> None:
-        """Raise MembershipError if the name or the address is in use, so that the token is not used
-        up in vain.
+        """Raise MembershipError if another cluster member already has the joining node's name or
+        peer URL. This is checked early, so that a doomed attempt does not use up the one-time join
+        token.
         """
         member = Member(id=0, name=request.name, peer_urls=(normalize_url(request.peer_url),))
         # Ignore a Raft membership change that is still in progress (a joint configuration), because
@@ -262,8 +270,9 @@ class JoinTokens:
         return token
 
     def _require_usable_token(self, request: schema.AdmitMember) -> JoinToken:
-        """Return the request's token if it lets this node join now. Raises NotFoundError or
-        GoneError.
+        """Return the stored join token whose secret the joining node presented. Raises
+        NotFoundError for an unknown token or a wrong secret, and GoneError if the token has expired
+        or was used by another node.
         """
         token = self._find_join_token(id_of(request.secret_hash))
         if not secrets.compare_digest(token.secret_hash.hex(), request.secret_hash):
@@ -280,8 +289,8 @@ class JoinTokens:
         return token
 
     def _is_retry_by_same_node(self, token: JoinToken, member: schema.AddMember) -> bool:
-        """Return whether this is the node that used the token, retrying before it has taken part in
-        the cluster.
+        """Return whether the request comes from the node that already used this one-time join
+        token, and is a retry before that node has ever run as a cluster member.
         """
         if (token.used_by, token.peer_url) != (member.name, normalize_url(member.peer_url)):
             return False
@@ -298,8 +307,8 @@ class JoinTokens:
 
 
 class JoinCallHandler:
-    """Answers the calls of nodes that join with a token. `forward` has the leader perform an
-    operation.
+    """Handles the peer call with which a new node presents its join token. `forward` sends a
+    request to the Raft leader.
     """
 
     def __init__(
@@ -314,7 +323,10 @@ class JoinCallHandler:
         self._audit = audit
 
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
-        """Answer a node's request to be added, which must arrive over TLS."""
+        """Handle a new node's request to join the cluster with a token. Return a JSON reply with
+        the members and the cluster's encryption key, or with the error. The call must arrive over
+        TLS.
+        """
         try:
             answer = {"status": 200, "body": await self._admit_joining_node(body)}
         except KingbusError as error:

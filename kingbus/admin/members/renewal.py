@@ -31,8 +31,8 @@ _log = get_logger("admin")
 
 
 class MemberReplacement:
-    """Replaces a member with an empty node of the same name. `states` returns the states of all
-    channels.
+    """Carries out `kingbus member replace`, which replaces a cluster node that lost its data by an
+    empty node of the same name. `states` returns the states of all replication channels.
     """
 
     def __init__(
@@ -50,8 +50,8 @@ class MemberReplacement:
         self._lock = trio.Lock()
 
     def add_member_details_to_request(self, request: schema.ReplaceMember) -> schema.ReplaceMember:
-        """Add the member's id, role and URLs to a request to replace it, so that a new leader can
-        finish the replacement after the member has been removed.
+        """Add the id, Raft role and URLs of the node being replaced to the request. If the request
+        is resent after the node was already removed, the leader can still add its replacement.
         """
         member = self._node.cluster.named(request.name)
         if member is None:
@@ -65,8 +65,9 @@ class MemberReplacement:
         return request.model_copy(update=known)
 
     async def replace_with_empty_node(self, request: schema.ReplaceMember) -> None:
-        """Remove the member and add its replacement. This runs on the leader. Raises
-        KingbusError.
+        """On the Raft leader, remove a node that is down from the cluster, and add an empty node of
+        the same name in its place. Raises ConflictError if the node is still up, and other
+        KingbusErrors if a membership change fails.
         """
         async with self._lock:
             cluster = self._node.cluster
@@ -137,8 +138,8 @@ class MemberReplacement:
         return True
 
     async def _check_member_is_down(self, member: Member) -> None:
-        """Raise ConflictError if the member is up. Wait briefly, because a stopped member still
-        counts as up for a moment.
+        """Raise ConflictError if the node that is to be replaced is still running. Wait up to two
+        election timeouts first, because a node that was just stopped still appears to be up.
         """
         node = self._node
         if member.id != node.member_id:

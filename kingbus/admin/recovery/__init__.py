@@ -1,8 +1,6 @@
-"""Operations for point-in-time recovery.
+"""Admin operations for point-in-time recovery.
 
-| module | contains |
-|---|---|
-| `recoveries` | the routes, and the users that see the log up to an end |
-| `plan` | how to bring a backup to that end |
-| `filter_plan` | the part of a plan that is about only some tables |
+`recoveries` has the routes, and creates the temporary users for whom the binary log stops at the
+recovery's target. `plan` works out how to roll a backup forward to that target. `filter_plan`
+predicts the effects of recovering only some tables.
 """

@@ -76,8 +76,8 @@ class FilteredServerData(Data):
 async def preview_table_filter(
     log: ReadableBinlog, patterns: TablePatterns, gtids: GtidSet, end: LogEnd
 ) -> OnlyData:
-    """Find out what a table filter would do to these transactions. Raises the errors of
-    `predict_filter_effects`.
+    """Predict the effects of applying the transactions `gtids` only to the tables that match
+    `patterns` in a point-in-time recovery. Errors of `predict_filter_effects` are passed on.
     """
     found = await predict_filter_effects(log, patterns, gtids, end)
     return OnlyData(
@@ -102,7 +102,9 @@ async def preview_table_filter(
 
 
 def list_filtered_servers(choice: SourceChoice | None) -> dict[str, FilteredServerData]:
-    """Return the servers that are recorded as having only some tables, keyed by uuid."""
+    """Return the database servers that have received the changes of only some tables, with their
+    table lists, keyed by server UUID.
+    """
     return {
         each.server_uuid: FilteredServerData(
             only=list(each.tables), since=format_gtid_set(decode_optional_gtid_set(each.since))

@@ -73,13 +73,14 @@ GtidSetField = Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS
 
 
 class PlanRecovery(OfChannel):
-    """A request to plan the recovery of a backup to a chosen end.
+    """A request to plan a point-in-time recovery, which rolls a backup forward to just `before` or
+    `after` a GTID, or `until` a time.
 
-    The backup is given by its GTID set, or else by the binlog position at which it was taken.
-    `without` lists the transactions to skip, and `left_out` those that the server has already
-    skipped; each item is a GTID or a GTID set. With `search`, the log is read to find the
-    transactions that depend on the skipped transactions, and up to `listed` of them are described.
-    `tells_backup` adds the statements for a server that may not know what its backup contains.
+    The backup is identified by its GTID set or by its binlog position. `without` lists the
+    transactions to skip, and `left_out` those that the restored server has already skipped, as
+    GTIDs or GTID sets. With `search`, the binary log is scanned for transactions that depend on the
+    skipped ones, and up to `listed` of them are described. `tells_backup` adds SQL that tells the
+    restored server which GTIDs its backup contains.
     """
 
     backup_gtids: Annotated[str | None, Field(max_length=GTID_SET_CHARACTERS_MAX)] = None
@@ -100,7 +101,9 @@ class PlanRecovery(OfChannel):
     )
     tells_backup: StrictBool = False
     listener: Annotated[str, Field(max_length=300)] = ""
-    """The relay address to use in the generated statements, instead of a listener's own address."""
+    """The relay's host:port to put into the generated recovery SQL, instead of the address at which
+    a node listens for replicas.
+    """
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -123,8 +126,8 @@ class PlanRecovery(OfChannel):
 
 
 class PlannedFileData(Data):
-    """The part of a binlog file that the recovery applies: `bytes` bytes that end at the position
-    `until`.
+    """A binlog file that a point-in-time recovery applies: `bytes` bytes of it, up to the position
+    `until`. `archived` is true if it is read from the archive.
     """
 
     file: str
@@ -176,28 +179,30 @@ class RecoveryPlanData(Data):
     `source give-up`. The recovery does not apply them.
     """
     left_out_earlier: str
-    """The GTID set of transactions that this recovery applies, although an earlier recovery skipped
-    them on a server that later became the source.
+    """The GTID set of transactions that this point-in-time recovery would apply, although the
+    source lacks their changes because it was itself restored without them.
     """
     left_out_in_backup: str
     """The GTID set of transactions that an earlier point-in-time recovery skipped on a server which
     then became the source. This backup is older than that recovery, so it still contains them.
     """
     left_out_at: dict[str, str]
-    """For each restored server's UUID, the GTID set that earlier recoveries skipped on that
-    server.
+    """For each restored server's UUID, the GTID set that earlier point-in-time recoveries
+    deliberately skipped on that server.
     """
     filtered_at: dict[str, FilteredServerData]
     only: OnlyData | None
     dependent_transactions: int
     dependent_gtid_set: str
     chain_gtid_set: str = ""
-    """The GTID set of the transactions that depend on the skipped ones, directly or indirectly. The
-    set is empty unless all of them can be skipped too.
+    """The GTID set of all transactions that depend, directly or indirectly, on the transactions
+    that the recovery skips. It is empty unless all of these dependents can be skipped too.
     """
     doubtful_gtid_set: str
     left_out_tables: dict[str, list[str]]
-    """The tables that the skipped transactions change, grouped by the kind of change."""
+    """The tables that are changed by the transactions which the point-in-time recovery skips,
+    grouped by the kind of change.
+    """
     backup_file_time: str | None
     """The time at which the source began the binlog file that contains the backup's position."""
     from_: str = Field(serialization_alias="from")
@@ -211,8 +216,8 @@ class RecoveryPlanData(Data):
     files: list[PlannedFileData]
     stops: list[StopData]
     later: list[LaterData]
-    """The transactions that depend on skipped transactions, except those that are already listed
-    under one of the `stops`.
+    """The later transactions that depend on transactions which the point-in-time recovery skips,
+    except those that are already listed in `stops`.
     """
     addresses: list[str]
     statements: list[str]
@@ -234,8 +239,10 @@ async def build_recovery_plan(
     """Plan a point-in-time recovery, which rolls a backup forward to the requested transaction or
     time.
 
-    `addresses` are the addresses of the channel's listeners. For `received_until` see
-    `find_end_at_time`. Raises BadRequestError, and the errors of finding the end and of planning.
+    `addresses` are the relay addresses from which the restored server can replicate.
+    `received_until` is the time up to which the relay has all of the source's transactions, if
+    known. Raises BadRequestError for invalid GTIDs, and passes on the errors of locating the target
+    and of planning.
     """
     archive, state = channel.archive, channel.relay.state
     served = archive if archive is not None and archive.status().serves_replicas else None
@@ -389,8 +396,8 @@ async def _resolve_backup_gtid_set(log: ReadableBinlog, request: PlanRecovery) -
 async def _locate_skipped_transactions(
     log: ReadableBinlog, left_out: GtidSet
 ) -> list[tuple[GtidSet, GtidSet]]:
-    """Return for each skipped transaction the GTID set executed before it and its own GTID, in log
-    order.
+    """For each transaction that a point-in-time recovery skips, return the GTID set executed before
+    it and its own GTID, in binlog order. Return an empty list if there are too many to list.
     """
     if has_too_many_to_list(left_out):
         return []
@@ -404,8 +411,8 @@ async def _locate_skipped_transactions(
 async def _locate_transaction_start(
     log: ReadableBinlog, gtid: GtidSet
 ) -> tuple[tuple[int, int], GtidSet]:
-    """Return where a transaction begins, as file ordinal and position, and the GTID set executed
-    before it.
+    """Locate the transaction `gtid` in the binary log. Return its start as (binlog file sequence
+    number, position), and the GTID set executed before it.
     """
     try:
         end = await find_recovery_end(log, before=gtid)

@@ -56,16 +56,16 @@ from kingbus.state.recoveries import iter_recovery_users
 from kingbus.state.relay_state import RelayState
 
 UNUSED_RECOVERY_EXPIRY_SECONDS: Final = 7 * 86400
-"""How long a point-in-time recovery stays valid before its server first connects. The time is long,
-because restoring a backup may take days.
+"""How long a new point-in-time recovery waits for the restored server's first connection before it
+expires. Restoring a backup may take days.
 """
 RECOVERIES_MAX: Final = 32
-"""The most point-in-time recoveries that may exist at once. Each adds its GTID set to every stored
-copy of the cluster's state.
+"""The maximum number of concurrent point-in-time recoveries. Each adds its target GTID set to every
+Raft snapshot.
 """
 IDLE_SOURCE_WAIT_SECONDS_MAX: Final = 15.0
-"""How long to wait for an idle source to confirm that it has no more events. It sends a heartbeat
-every 5 s.
+"""For a point-in-time recovery to a very recent time: how long to wait for a heartbeat (sent every
+5 s) which proves that the source has no further events before that time.
 """
 QUIET_SECONDS_BETWEEN: Final = 0.5
 RECOVERIES_PATH: Final = "/recoveries"
@@ -84,8 +84,8 @@ class RecoveryUserStore:
     def __init__(self, *, node: RaftDriver, relays: RelayStateMachine) -> None:
         self._node = node
         self._relays = relays
-        # The lock serializes changes of recoveries, so that two requests cannot both decide on the
-        # same state.
+        # Change only one point-in-time recovery at a time, so that concurrent requests cannot
+        # exceed the limit on recoveries or revive a removed one.
         self._lock = trio.Lock()
 
     def _require_recovery_user(self, name: str) -> User:
@@ -99,8 +99,8 @@ class RecoveryUserStore:
 
     @LeaderCall("POST", STORE_RECOVERY_PATH)
     async def store(self, body: object) -> str:
-        """Store the temporary user of a new point-in-time recovery. Repeating the call changes
-        nothing.
+        """On the Raft leader, save the temporary replication user of a new point-in-time recovery
+        in the Raft log. Resending the same user changes nothing.
         """
         user = unpacked(body, User())
         assert user.HasField("end")
@@ -285,10 +285,11 @@ class RecoveryOperations:
         return await find_end_at_time(log, request.until_seconds, received_until=received_until)
 
     async def _wait_for_received_time(self, channel: str, until: float) -> float | None:
-        """Return the time up to which the relay has all of the source's transactions, or None if
-        unknown.
+        """Return the time up to which the relay has received all of the source's transactions, or
+        None if unknown.
 
-        If `until` has only just passed, wait until the source confirms that there was nothing more.
+        If the recovery's target time `until` was only seconds ago, first wait briefly for an event
+        or heartbeat that proves the log complete up to then.
         """
         deadline = trio.current_time() + IDLE_SOURCE_WAIT_SECONDS_MAX
         while True:
@@ -296,8 +297,8 @@ class RecoveryOperations:
                 status = await self._sources.receiver(channel)
             except KingbusError:
                 return None
-            # Allow for a missing field, because a leader that runs an earlier version does not
-            # report it.
+            # Use `get`, because a leader of an older kingbus version does not report
+            # `received_until`.
             text = status.get("received_until")
             # `received_until` is measured by the source's clock. If that clock runs ahead, subtract
             # the difference, because the time of a transaction is taken to be no later than its
@@ -360,11 +361,10 @@ def _format_encoded_gtid_set(encoded: bytes) -> str:
 
 
 def addresses(state: RelayState, node: RaftDriver, default: RelayState) -> list[str]:
-    """Return the addresses of the members' listeners for a channel, in the order in which to try
-    them.
+    """Return the host:port addresses from which a replica can read this channel, best first: Raft
+    followers, then the busier leader, then nodes that are down.
 
-    The leader, which has more work, comes after the other members, and members that are down come
-    last. A channel without listeners is reached through the listeners of the `default` channel.
+    A channel without ports of its own is reached through the ports of the `default` channel.
     """
     status = node.status()
     up, leader = status.up, status.leader_id

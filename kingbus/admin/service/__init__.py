@@ -1,8 +1,6 @@
-"""The operations as a whole, for HTTP and SQL.
+"""Assembles the admin operations for both the HTTP API and the SQL interface.
 
-| module | contains |
-|---|---|
-| `operations` | creates the subjects, and collects their operations |
-| `forwarding`, `anonymity` | a request's way to the leader, and the leader's side of it |
-| `sql` | the administrative statements |
+`operations` creates the handler objects and collects their routes. `forwarding` sends requests to
+the Raft leader and executes them there, and `anonymity` marks forwarded requests that had no
+credentials. `sql` executes administrative SQL statements.
 """

@@ -1,8 +1,8 @@
-"""Marks requests that have no credentials, so that the mark reaches the leader when they are
-forwarded.
+"""Flags admin requests that came without credentials, so that the flag reaches the Raft leader when
+they are forwarded.
 
-The member that accepts such a request may not know yet that the cluster requires credentials, but
-the leader does.
+The receiving node may not know yet that the cluster requires credentials, but the leader does and
+can refuse the request.
 """
 
 from collections.abc import Iterator

@@ -1,8 +1,8 @@
-"""Has the leader perform an operation, whichever member is the leader.
+"""Forwards admin requests to the Raft leader, or executes them locally if this node is the leader.
 
-If this node leads, it performs the operation itself. Otherwise it calls the leader, and then waits
-until it has applied the log as far as the leader had, so that a following GET on this node sees the
-change. If there is no leader, it waits for twice the election timeout.
+After forwarding, the node waits until it has applied the Raft log as far as the leader had, so that
+a following GET on this node sees the change. If there is no leader, it waits for twice the election
+timeout.
 """
 
 import json
@@ -54,8 +54,8 @@ _log = get_logger("admin")
 
 FORWARD_RPC_METHOD = "admin"
 """The name of the peer call that carries a forwarded admin request."""
-# This limits a request that is forwarded to the leader. Checking a source takes up to 10 s there,
-# and the rest is for committing the change.
+# The timeout for an admin request that is forwarded to the Raft leader. It allows 10 s for testing
+# a login to the source, and the rest for committing the change.
 FORWARDED_CALL_SECONDS_MAX = 20.0
 LOCAL_APPLY_WAIT_SECONDS_MAX = 10.0
 _RETRY_SECONDS = 0.05
@@ -104,24 +104,25 @@ class LeaderForwarding:
         """The operations that a leader performs, keyed by method and path."""
 
     def register(self, operations: Iterable[Operation]) -> None:
-        """Register the operations that are performed by the leader, and ignore the others."""
+        """Remember the admin operations that run on the Raft leader (`LeaderCall`), so that
+        forwarded requests can be dispatched by method and path.
+        """
         for each in operations:
             if isinstance(each, LeaderCall):
                 assert (each.method, each.path) not in self.known, each.path
                 self.known[each.method, each.path] = each
 
     async def forward(self, method: str, path: str, body: object, *, wait: bool = True) -> Any:
-        """Have the leader perform an operation, and return the reply's data once this node has
-        applied it.
+        """Have the Raft leader execute an admin request, and return the reply's data once this node
+        has applied the change.
 
-        Raises KingbusError, including the leader's own refusal, and UnavailableError if there is no
-        leader for twice the election timeout. An attempt whose outcome is unknown is repeated if
-        the operation's record allows it. If the repeat is refused because the result already
-        exists, the first attempt has succeeded.
+        Raises the leader's error, or UnavailableError if there is no leader for twice the election
+        timeout. If the leader's reply is lost, the request is resent unless the operation forbids
+        that. A resent request that fails only because its result already exists counts as a
+        success.
 
-        A body that is a protobuf message for the log is only sent if every member understands it.
-        An older leader refuses unknown keys in JSON, but would store a message's unknown fields
-        unchecked.
+        A protobuf body is sent only if every node's version supports it, because an older leader
+        would store its unknown fields unchecked.
         """
         if isinstance(body, Message):
             require_command_version(self._node, self._relays.state, min_version_for_message(body))
@@ -162,12 +163,12 @@ class LeaderForwarding:
     async def try_forward_once(
         self, method: str, path: str, body: object, *, wait: bool
     ) -> tuple[bool, Any]:
-        """Send a request to the leader once. Return whether the request was performed, and the
-        reply's data.
+        """Make one attempt to have the Raft leader execute an admin request. Return (True, reply
+        data) on success.
 
-        If the request was not performed, nothing has changed, and the data is the reason why a
-        known leader could not be reached, or None. Raises _OutcomeUnknownError if the outcome is
-        unknown.
+        Return (False, reason) if the request was certainly not executed; the reason says why the
+        leader was unreachable, or is None. Raises _OutcomeUnknownError if it may have been
+        executed.
         """
         status = self._node.status()
         if status.leader_id == status.member_id:
@@ -256,8 +257,8 @@ class LeaderForwarding:
     async def _did_first_attempt_succeed(
         self, repeat: LostReplyRetryRule | None, body: Any, refusal: KingbusError
     ) -> bool:
-        """Return whether a repeated request was refused only because the first attempt had
-        succeeded.
+        """After an admin request was resent because the leader's reply was lost, return whether the
+        error `refusal`, such as "no such user", merely shows that the first attempt succeeded.
         """
         if isinstance(refusal, ForwardedError):
             await self._wait_applied(refusal.applied_index)
@@ -331,9 +332,10 @@ class LeaderForwarding:
         return json.dumps(answer).encode()
 
     async def _perform_as_leader(self, method: str, path: str, body: object) -> Any:
-        """Perform an operation as the leader.
+        """On the Raft leader, validate an admin request and call its handler.
 
-        Raises KingbusErrors; NotLeaderError (nothing was done) when another node leads.
+        Raises the handler's KingbusError, or NotLeaderError if this node has lost leadership and
+        changed nothing.
         """
         operation = self.known.get((method, path))
         if operation is None:

@@ -1,6 +1,5 @@
-"""Creates the objects that implement the admin API, and collects their operations.
-
-Each operation is described beside its code; see `common.operation`.
+"""Creates the objects whose decorated methods implement the admin API's routes, and collects those
+routes. `common.operation` defines the decorators.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -64,18 +63,20 @@ class NodeServices:
     """The functions and services that the running node provides to the admin operations."""
 
     check_joiner_reachable: Callable[..., Awaitable[None]]
-    """Checks that a joining node can be reached."""
+    """A function that connects back to a node which asks to join the cluster, and raises an error
+    if the node is unreachable.
+    """
     move_replicas_off_member: Callable[[int], Awaitable[None]]
     """A function that makes a cluster member send its connected replicas to the other members."""
     uses_peer_tls: bool = True
-    """Whether this member uses TLS with the others."""
+    """Whether this node uses TLS for its connections to the other cluster nodes."""
     wait_for_cluster_identity: Callable[[], Awaitable[bool]] | None = None
     """A function that waits briefly until a new cluster has generated its server id and UUID, and
     returns whether it has.
     """
     wait_for_current_accounts: Callable[[], Awaitable[bool]] | None = None
-    """A function that waits briefly until a node that is catching up knows the current accounts,
-    and returns whether it does.
+    """A function that waits briefly until this node has applied enough of the Raft log to know the
+    current user accounts, and returns whether it has.
     """
     reload_password_files: Callable[[], Awaitable[Sequence[str]]] | None = None
     """A function that rereads this node's password files, and returns a warning for each password

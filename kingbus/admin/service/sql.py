@@ -1,9 +1,10 @@
-"""Executes administrative SQL statements through the operations of the admin API.
+"""Executes administrative SQL statements, such as START REPLICA and CREATE USER, by calling the
+admin API's operations. It implements the interface in `sql.administration`, and knows nothing of
+SQL parsing or connections.
 
-This module implements `sql.administration`. Each change goes to the leader like an admin request to
-this node, and returns once this node has applied it. A refusal becomes MySQL's own error if there
-is one, and otherwise error 1105 with the leader's message. Passwords are turned into verifiers
-here, before anything is sent. This module must not depend on statements or connections.
+Each change is forwarded to the Raft leader, and returns once this node has applied it. A refusal
+becomes the matching MySQL error, or else error 1105. Passwords are hashed before they leave this
+node.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -68,10 +69,12 @@ _SQL_STATEMENT_BY_USER_ACTION: Final[Mapping[UserAction, str]] = {
     "grant": "GRANT",
     "revoke": "REVOKE",
 }
-"""The name of each user action as it appears in MySQL's error 1396."""
+"""Maps each kind of account change to the SQL statement name that MySQL's error 1396 ("Operation
+CREATE USER failed for ...") shows.
+"""
 SQL_NOTES_MAX: Final = 64
-"""The most notes that a statement returns. This is the default of max_error_count before MySQL
-8.0.
+"""The maximum number of notes that one statement leaves for SHOW WARNINGS. It equals the default of
+`max_error_count` before MySQL 8.0.
 """
 
 
@@ -105,10 +108,11 @@ class SqlAdministration:
         channel: str = "",
         others: Callable[[], Mapping[str, "SqlAdministration"]] = dict,
     ) -> None:
-        """Set up the administration of the channel named `channel`, whose state `state` returns.
+        """Set up the execution of administrative SQL statements for the replication channel named
+        `channel`.
 
-        `users` returns the cluster's users, and `others` returns this node's other channels by
-        name.
+        `state` returns that channel's state, `users` returns the cluster-wide accounts, and
+        `others` returns the `SqlAdministration` objects of the other channels by name.
         """
         self._channel = channel
         self._others = others
@@ -130,7 +134,9 @@ class SqlAdministration:
         return {**(body if isinstance(body, dict) else {}), "channel": self._channel}
 
     def for_channel(self, name: str) -> "SqlAdministration | None":
-        """Return the administration object of the named channel, or None if this node has none."""
+        """Return the `SqlAdministration` for the replication channel `name`, or None if this node
+        has no such channel.
+        """
         return self if name == self._channel else self._others().get(name)
 
     # --- receiver -------------------------------------------------------------------------------
@@ -172,7 +178,9 @@ class SqlAdministration:
             raise internal_error(error.explain()) from error
 
     def _source_address_in_change(self, change: Mapping[str, Any]) -> list[str]:
-        """Return the address that a change names, or an empty list if the change gives no host."""
+        """Return, as a one-item list, the new source address that a CHANGE REPLICATION SOURCE TO
+        statement sets. Return an empty list if the statement has no SOURCE_HOST or is invalid.
+        """
         # Ignore an invalid change here, because the leader will refuse it with an explanation.
         with suppress(KingbusError):
             if change["host"]:
@@ -181,7 +189,7 @@ class SqlAdministration:
         return []
 
     async def start_receiver(self) -> bool:
-        """Execute START REPLICA, and return whether the receiver was stopped before."""
+        """Execute START REPLICA, and return whether replication was stopped before."""
         config = self._state().source_config
         if config is None or not config.addresses:
             raise no_source_configured_error()
@@ -192,7 +200,7 @@ class SqlAdministration:
         return not was_started
 
     async def stop_receiver(self) -> bool:
-        """Execute STOP REPLICA, and return whether the receiver was started before."""
+        """Execute STOP REPLICA, and return whether replication was started before."""
         was_started = self._is_replication_started
         await self._ask_leader(("PUT", STOP_SOURCE_PATH, None))
         return was_started
@@ -241,7 +249,9 @@ class SqlAdministration:
     async def write_audit_log_entry(
         self, change: str, *, by: ExecutingUser, refusal: str, names_channel: bool = False
     ) -> None:
-        """Add a change to the audit log."""
+        """Write an administrative SQL statement (`change`) to the audit log, with the user who ran
+        it and the reason if it was refused.
+        """
         if self._channel and not names_channel:
             change = f"{change} (channel {self._channel})"
         await self._operations().audit.record_request(
@@ -251,14 +261,14 @@ class SqlAdministration:
     # --- files ----------------------------------------------------------------------------------
 
     async def purge(self, *, to: str, before: float | None) -> Sequence[SqlWarningNote]:
-        """Execute PURGE BINARY LOGS, and return notes that name the replicas which the purge cuts
-        off.
+        """Execute PURGE BINARY LOGS, and return a SQL note for each replica that can no longer
+        replicate because it needs a purged file.
         """
         when = datetime.fromtimestamp(before, UTC).isoformat() if before is not None else ""
         body = {"before": when} if when else {"to": to}
         lost: list[dict[str, str]] = []
-        # Do without the list of affected replicas if the request fails, because a leader of an
-        # earlier version does not have this operation.
+        # Purge even if the affected replicas cannot be listed, because a leader of an older kingbus
+        # version lacks that operation.
         with suppress(KingbusError):
             lost = await self._forward_to_leader("GET", PURGE_PATH, body)
         try:
@@ -282,7 +292,9 @@ class SqlAdministration:
     # --- users ----------------------------------------------------------------------------------
 
     def users(self) -> Sequence[ServerUser]:
-        """List the users that may log in at this node."""
+        """List the accounts that may log in at this node: those from `kingbus server start`, and
+        the cluster-wide ones.
+        """
         return list_users_for_listener(
             self._cluster_users(), self._own_users(), self._state().channel
         )
@@ -320,8 +332,8 @@ class SqlAdministration:
         return left_out
 
     async def _build_change_users_body(self, order: UserStatement) -> dict[str, Any]:
-        """Convert a user statement to the body of `schema.ChangeUsers`, replacing passwords with
-        verifiers.
+        """Convert an account statement such as CREATE USER to the body of a `ChangeUsers` request
+        for the Raft leader, replacing passwords by their hashes.
         """
         body: dict[str, Any] = {
             "action": order.action,
@@ -348,24 +360,26 @@ class SqlAdministration:
         return body
 
     def _account_keys_in_channel(self, within: int) -> set[str]:
-        """Return the keys of the cluster's users that are bound to channel `within`, or of all
-        users for 0.
+        """Return the keys (user name and host) of the accounts that are restricted to the
+        replication channel numbered `within`, or of all accounts if `within` is 0.
         """
         users = self._cluster_users()
         return {key for key, user in users.items() if within in {0, user.channel}}
 
     def _current_listener_configs(self) -> dict[int, ServerConfig]:
-        """Return the channel's listener configurations, without those of removed members."""
+        """Return the address and accounts of each node's port for replicas on this channel, keyed
+        by member id. Nodes that were removed from the cluster are omitted.
+        """
         members = {each.id for each in self._operations().members.cluster()}
         servers = self._state().servers.items()
         return {number: server for number, server in servers if member_id_text(number) in members}
 
     def _node_local_account_keys(self, order: UserStatement) -> set[str]:
-        """Return the keys of those accounts in a user statement that were created by `server start`
-        for one node's listener, and not for the whole cluster.
+        """Return the keys of the accounts in a DROP USER or ALTER USER statement that `kingbus
+        server start` created on single nodes rather than cluster-wide.
 
-        Raises MySQLError if the statement also names an unknown user, because such a statement
-        takes several steps and must be executed completely or not at all.
+        Raises MySQLError if the statement also names an unknown account, because it takes several
+        steps and must not fail halfway.
         """
         if order.within not in {0, self._state().channel}:
             return set()
@@ -395,8 +409,9 @@ class SqlAdministration:
         if native is None:
             native = allows_native_password(stored[0] if stored else None)
         try:
-            # Hash one password at a time. Each takes 50 ms of a core, in the threads that dumps
-            # also read with, and anybody may change their own password on many connections at once.
+            # Hash only one password at a time. Each hash occupies for 50 ms a worker thread that
+            # replicas' binlog reads also need, and any user could change their password on many
+            # connections at once.
             async with self._hashing:
                 made = (
                     await self._find_user_with_password(stored, user, native=native)

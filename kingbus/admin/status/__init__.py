@@ -1,11 +1,7 @@
-"""The status of this node and of the whole cluster.
+"""Reports the status and health of this node and of the whole cluster.
 
-| module | contains |
-|---|---|
-| `node_status`, `node_health` | `/status` and the probes, and what the node reports to them |
-| `cluster_status` | the reports of all members |
-| `examiner`, `admin_ports` | the cluster's problems, for page, journal and metrics |
-| `backlogs` | what a member lacks, in bytes and seconds |
-| `history` | throughput and lag of the last minutes |
-| `refused_replicas`, `open_members` | warnings that need more than one member's view |
+`node_status` and `node_health` serve `/status` and the health checks. `cluster_status` collects the
+reports of all nodes. `examiner` and `admin_ports` find the cluster's problems. `backlogs` measures
+how far a node lags, and `history` keeps recent throughput and lag. `refused_replicas` and
+`open_members` derive warnings from several nodes' reports.
 """

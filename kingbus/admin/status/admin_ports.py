@@ -17,7 +17,8 @@ HEALTH_REPLY_BYTES_MAX: Final = 4096
 
 
 def probe_down_members(members: Sequence[ClusterMemberData]) -> dict[str, AdminPortProbeResult]:
-    """Return the state of each down member's admin port, by name. This blocks, and sends no
+    """Connect to the admin API port of each node that Raft reports as down, to learn whether its
+    process is still running. Return the results by node name. This blocks, and sends no
     credentials.
     """
     lost = [each for each in members if not each.get("isUp", True)]

@@ -1,8 +1,7 @@
-"""Measures how far a member is behind, in bytes of binary log and in seconds.
+"""Measures how far a node lags behind the Raft leader, in bytes of binary log and in seconds.
 
-The lagging member cannot know that itself. Given the member's applied index, the leader looks up
-the answer in its log. If the leader does not answer, or runs an earlier version, this node's log is
-used.
+The lagging node cannot know this itself, so the leader looks up the data that follows that node's
+applied Raft index. If the leader does not answer or is too old, this node's own log is used.
 """
 
 import contextlib
@@ -90,7 +89,9 @@ class BacklogMeter:
         return await self._look_up_locally(indexes)
 
     async def handle_call(self, _caller: int, body: bytes) -> bytes:
-        """Answer another member's request for backlogs from this node's log."""
+        """Handle another node's request to measure how much binary log follows each of the given
+        Raft log indexes. Return the results as JSON.
+        """
         found = await self._look_up_locally(TypeAdapter(list[int]).validate_json(body))
         return TypeAdapter(dict[int, Backlog]).dump_json(found or {})
 

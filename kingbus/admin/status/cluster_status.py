@@ -48,7 +48,7 @@ _BACKLOG_UNKNOWN_PROBLEM: Final = Problem(
 STATUS_RPC_METHOD: Final = "status"
 EXIT_REPORT_RPC_METHOD: Final = "ended"
 EXIT_REPORT_SECONDS_MAX: Final = 2.0
-"""How long a member that exits with an error tries to report it to the others."""
+"""How long a node that is exiting with an error tries to tell the other nodes why."""
 EXIT_REASON_CHARACTERS_MAX: Final = 500
 RESTART_DETECTION_DELAY_SECONDS: Final = 5.0
 """A node that reported its exit counts as restarted if a message from it arrives at least this long
@@ -60,16 +60,16 @@ CLOCK_SKEW_SECONDS_MAX: Final = 5.0
 certificates and the ages of files depend on the clocks.
 """
 STATUS_REPORT_BYTES_MAX: Final = 1_000_000
-"""The size limit for a member's report. A call carries at most 1 MiB, which is enough for about
-2000 replicas.
+"""The size limit for the status report that one node sends to another. A call between nodes carries
+at most 1 MiB, which is enough to list about 2000 replicas.
 """
 
 
 class MemberAnswer(replies.Data):
-    """A member's report about itself.
+    """The status report that one node sends to another about itself and its connected replicas.
 
-    `started` is a Unix time, and `left_out` counts the replicas that did not fit into the report.
-    Earlier versions do not report `applied` and `problems`.
+    `started` is the node's start as Unix time, and `left_out` counts the replicas that did not fit
+    into the report. Older kingbus versions omit `applied` and `problems`.
     """
 
     started: float
@@ -127,13 +127,17 @@ class ClusterStatus:
         return await trio.to_thread.run_sync(_encode_report, await self._build_own_report())
 
     async def handle_exit_report(self, caller: int, body: bytes) -> bytes:
-        """Remember why a member exits, because it cannot be asked afterwards."""
+        """Store the reason that another node sends when its process exits, so that the cluster's
+        status can explain why that node is down.
+        """
         reason = escape_and_truncate(body.decode(errors="replace"), EXIT_REASON_CHARACTERS_MAX)
         self._ends[caller] = trio.current_time(), reason
         return b""
 
     def _exit_reason(self, member_id: int) -> str:
-        """Return the exit reason that an unreachable member has reported, or an empty string."""
+        """Return the reason that a node sent when its process exited. Return an empty string if it
+        sent none, or has restarted since.
+        """
         ended_at, reason = self._ends.get(member_id, (0.0, ""))
         peer = self._node.status().peers.get(member_id)
         heard_at = peer.facts.last_contact if peer is not None and peer.facts is not None else None
@@ -266,7 +270,9 @@ class ClusterStatus:
         return sorted(found)[: schema.REPLICAS_MAX]
 
     async def _fetch_member_report(self, member_id: int) -> "MemberAnswer | str":
-        """Fetch a member's status report, or return the reason why there is none."""
+        """Fetch another node's report about itself and its connected replicas. If that fails,
+        return the reason as a string.
+        """
         try:
             reply = await self._transport.call(
                 member_id, STATUS_RPC_METHOD, timeout=STATUS_RPC_SECONDS_MAX, repeatable=True
@@ -363,7 +369,9 @@ def _clock_problems(difference: float | None) -> Iterator[Problem]:
 
 
 def _archive_problems(channel: Channel) -> Iterator[Problem]:
-    """Yield a problem if this member writes the archive and the last attempt has failed."""
+    """Yield a health problem if this node's last attempt to upload binlog files to the archive has
+    failed.
+    """
     if channel.archive is None or channel.archive.key_error:
         return  # Yield nothing for a wrong archive key, which is reported as a separate problem.
     status = channel.archive.status()
@@ -386,8 +394,8 @@ def _describe_attached_replicas(
 
 
 def _encode_report(answer: MemberAnswer) -> bytes:
-    """Encode the report as JSON, dropping replicas from the end of the list until the report
-    fits.
+    """Encode a node's status report as JSON. If it exceeds `STATUS_REPORT_BYTES_MAX`, drop replicas
+    from the end of its list and count them in `left_out`.
     """
     data = answer.model_dump_json().encode()
     while len(data) > STATUS_REPORT_BYTES_MAX and answer.replicas:
@@ -406,10 +414,11 @@ def _combine_reports(
     known: "Sequence[tuple[SeenReplica, str]]",
     now: float,
 ) -> replies.ClusterStatusData:
-    """Combine the members' reports into the cluster's status, with attached and disconnected
-    replicas.
+    """Combine the nodes' status reports into the cluster's status, listing connected and
+    disconnected replicas.
 
-    `known` lists all replicas that the cluster remembers, with the names of their channels.
+    `known` lists every replica that the cluster remembers, each with the name of its replication
+    channel.
     """
     seen = [views.describe_known_replica(each, channel, now) for each, channel in known]
     left = {(each.channel, each.uuid): each.seconds_until_cut_off for each in seen}

@@ -38,8 +38,8 @@ CLUSTER_STATUS_PATH: Final = "/cluster/status"
 HEALTH_CACHE_SECONDS: Final = 0.5
 LEADER_QUERY_SECONDS_MAX: Final = 2.0
 ARCHIVE_STATUS_CACHE_SECONDS: Final = 15.0
-"""How long the archive's status is cached. That is harmless, because the archive counts as late
-only after ten minutes.
+"""How long the health checks cache the status of the binlog archive. The staleness is harmless,
+because archiving is reported as late only after ten minutes.
 """
 
 AdminPortProber = Callable[[Sequence[ClusterMemberData]], dict[str, AdminPortProbeResult]]
@@ -60,9 +60,10 @@ class HealthCheckResult:
 
 
 class ClusterHealthChecker:
-    """Runs the health checks on the whole cluster, and caches the result briefly.
+    """Runs the health checks for the whole cluster, and caches the result briefly.
 
-    `channels` returns the names of all channels. `ask_ports` blocks; see `admin_ports`.
+    `channels` returns the names of the replication channels. `ask_ports` is a blocking function
+    that probes the admin API ports of nodes that appear to be down.
     """
 
     def __init__(
@@ -100,7 +101,9 @@ class ClusterHealthChecker:
             return self._last
 
     async def archive(self) -> ArchiveData | None:
-        """Return the archive's status from the cache that the health checks use."""
+        """Return the status of the binlog archive, refreshing it if the cached value is older than
+        `ARCHIVE_STATUS_CACHE_SECONDS`.
+        """
         await self._refresh_archive_status()
         return self._archive
 

@@ -1,7 +1,8 @@
-"""Throughput and lag of the last minutes, for the charts of the page.
+"""Keeps the last minutes of binlog throughput and replication lag, for the charts on the status web
+page.
 
-Each member samples only what it has in memory, so a cluster that nobody looks at sends nothing for
-this. The node whose page is open fetches the samples of the others.
+Each node samples its own in-memory values. Samples are sent between nodes only while somebody views
+the page.
 """
 
 import contextlib
@@ -26,8 +27,9 @@ KEPT_SAMPLE_COUNT: Final = 120
 
 
 class ThroughputAndLagSample(NamedTuple):
-    """The throughput and the largest lags of all channels during one interval. A value is None if
-    unknown.
+    """One data point for the status page's charts: the binlog bytes received per second, the
+    relay's lag behind the source, and the largest replica lag. Lags are in seconds, and unknown
+    values are None.
     """
 
     bytes_a_second: FiniteFloat | None = None
@@ -43,8 +45,8 @@ class Samples(replies.Data):
     steps: dict[int, ThroughputAndLagSample] = Field(default_factory=dict)
 
     def add(self, steps: Mapping[int, ThroughputAndLagSample], now: float) -> None:
-        """Merge samples into this collection, and drop old samples. Adding the same samples again
-        changes nothing.
+        """Merge throughput and lag samples, keyed by interval number, into this collection, and
+        drop expired ones. Merging the same samples twice changes nothing.
         """
         for step, new in steps.items():
             old = self.steps.get(step, ThroughputAndLagSample())
@@ -61,7 +63,9 @@ class Samples(replies.Data):
         self.steps = {step: each for step, each in self.steps.items() if step in kept}
 
     def before(self, now: float) -> list[ThroughputAndLagSample]:
-        """Return one sample for each completed interval, oldest first."""
+        """Return the throughput and lag samples of the last `KEPT_SAMPLE_COUNT` completed
+        intervals, oldest first. An interval without data gets an empty sample.
+        """
         return [
             self.steps.get(sample_interval_number(now) - back, ThroughputAndLagSample())
             for back in range(KEPT_SAMPLE_COUNT, 0, -1)
@@ -78,7 +82,9 @@ def _max_ignoring_none(values: Iterable[float | None]) -> float | None:
 
 
 def count_binlog_bytes_after(files: Sequence[FileRow], ordinal: int, position: int) -> int:
-    """Count the bytes that follow `position` in the file `ordinal`, including all later files."""
+    """Count the binlog bytes after `position` in the file with the sequence number `ordinal`,
+    including all later files.
+    """
     total = 0
     for file in reversed(files):
         if file.ordinal < ordinal:
@@ -147,11 +153,15 @@ class ThroughputHistory:
         self._samples.add({sample_interval_number(now): sample}, now)
 
     async def handle_call(self, _caller: int, _body: bytes) -> bytes:
-        """Answer another member's request for this member's samples."""
+        """Return this node's recent throughput and lag samples as JSON to another node, for the
+        charts on its status page.
+        """
         return self._samples.model_dump_json().encode()
 
     async def collect_cluster_samples(self) -> list[ThroughputAndLagSample]:
-        """Return the merged samples of all members, oldest first."""
+        """Return the recent throughput and lag samples of all nodes, merged and oldest first. Other
+        nodes are asked at most once per sampling interval.
+        """
         now = time.time()
         if sample_interval_number(now) != self._fetched_step:
             self._fetched_step = sample_interval_number(now)
@@ -162,8 +172,8 @@ class ThroughputHistory:
         return self._samples.before(now)
 
     async def _merge_samples_from_member(self, member_id: int) -> None:
-        """Merge another member's samples. A member that is down or too old leaves at most a gap in
-        the charts.
+        """Fetch another node's throughput and lag samples and merge them into this node's. Errors
+        are ignored, because they cause at most a gap in the status page's charts.
         """
         with contextlib.suppress(KingbusError, ValidationError):
             reply = await self._transport.call(

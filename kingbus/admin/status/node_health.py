@@ -19,9 +19,11 @@ class NodeHealth:
     problems: Callable[[], Iterable[Problem]] = tuple
     """Returns the problems that an operator should look at."""
     certificates: Callable[[], Iterable[CertificateState]] = tuple
-    """Returns the certificates in use."""
+    """A function that returns the state of the TLS certificates that this node uses."""
     measures: Callable[[], MeasuresData | None] = lambda: None
-    """Returns the measurements of this node's machine."""
+    """A function that returns this node's resource usage, such as open files, free disk space and
+    disk write latency.
+    """
     get_data_copy_progress: Callable[[], CopyData | None] = lambda: None
     """A function that returns the progress of catching up by copying another node's data files, or
     None if this node is not doing so.
@@ -31,8 +33,12 @@ class NodeHealth:
     and refused.
     """
     get_disk_write_error: Callable[[], str] = str
-    """Returns why the disk accepts no new data, or an empty string."""
+    """A function that returns why this node cannot write to its disk, or an empty string if it
+    can.
+    """
     get_log_damage: Callable[[], str] = str
-    """Returns a description of any known damage to the log or its index, or an empty string."""
+    """A function that describes any known corruption of this node's Raft log or its index, or
+    returns an empty string.
+    """
     get_storage_encoding: Callable[[], LogEncodingStatus | None] = lambda: None
-    """Returns how the log is compressed and encrypted on disk."""
+    """A function that returns how this node compresses and encrypts its Raft log on disk."""

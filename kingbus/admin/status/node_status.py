@@ -1,4 +1,6 @@
-"""This node's own status, and the probes of supervisors and load balancers."""
+"""The admin API routes for this node's own status, and the `/health` and `/ready` checks for
+process supervisors and load balancers.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Annotated, Final
@@ -70,8 +72,8 @@ class NodeOperations:
 
     @Route("GET", "/status", role=Role.READ, summary="This node's own view", has_large_reply=True)
     async def status(self) -> replies.NodeStatusData:
-        # Formatting a GTID set of 100,000 intervals takes 25 ms, so each set gets its own iteration
-        # of the event loop. A set caches its text until it changes.
+        # Format the GTID sets in advance and yield to the event loop after each, because a set of
+        # 100,000 intervals takes 25 ms. Each set caches its text.
         for gtids in (self._relays.state.executed, self._relays.state.purged):
             str(gtids)
             await trio.lowlevel.checkpoint()
@@ -112,12 +114,11 @@ class NodeOperations:
         reveals_no_channel_data=True,
     )
     async def health(self, lag_seconds: _LagLimitParameter = None) -> replies.HealthData:
-        """Answer `GET /health`, or raise UnavailableError with the reason if this node does not
-        work.
+        """Answer `GET /health`. Raise UnavailableError only if `lag_seconds` is given and the lag
+        behind the source is larger or unknown.
 
-        A missing leader is a problem of the cluster, not of this process. So it is not a reason
-        here, because a supervisor that restarts on `/health` must not restart the surviving
-        minority.
+        A missing Raft leader does not fail this check, because a process supervisor would then
+        restart the nodes that survived an outage.
         """
         return await self._check_health(_parse_lag_seconds(lag_seconds), needs_leader=False)
 
@@ -132,7 +133,8 @@ class NodeOperations:
     async def ready(
         self, lag_seconds: _LagLimitParameter = None, channel: ChannelName = ""
     ) -> replies.HealthData:
-        """Succeed if this node is ready for the replicas of a channel.
+        """Answer `GET /ready`: succeed if this node can serve the replicas of a replication
+        channel.
 
         Raises UnavailableError with the reason if replicas should use another node, and
         NotFoundError for an unknown channel.
@@ -178,9 +180,8 @@ class NodeOperations:
                 hint="kingbus cluster upgrade-check",
                 code=CATCHING_UP,
             )
-        # Require a running listener for replicas only if one is configured on this node or the
-        # request names a channel. A node without a listener may serve other purposes, and can still
-        # be ready.
+        # Require an open port for replicas only if this node has one configured, or if the request
+        # names a replication channel. A node without such a port can still be ready.
         is_expected = bool(channel) or status.member_id in of.relay.state.servers
         if is_expected and not of.listener.is_running:
             return UnavailableError(
@@ -210,8 +211,8 @@ class NodeOperations:
         )
 
     async def _measure_lag_seconds(self, channel: str) -> float | None:
-        """Return the age in seconds of the oldest transaction that this node lacks, or None if
-        unknown.
+        """Return how many seconds this node's binary log lags behind the source: the leader's
+        replication lag plus this node's Raft lag. Return None if unknown.
         """
         try:
             with trio.fail_after(_LAG_CALL_SECONDS_MAX):

@@ -1,7 +1,8 @@
-"""Detects members that accept requests without credentials while other members require them.
+"""Detects clusters in which some nodes' admin APIs require credentials and others do not, which is
+possible only until all nodes are upgraded.
 
-That is possible only until every member is upgraded. Earlier versions do not announce their
-authentication settings, so their admin API is probed.
+Older kingbus versions do not publish their authentication settings, so their admin API is tested
+with an anonymous request.
 """
 
 import http.client
@@ -39,13 +40,15 @@ def probe_auth_requirement(admin_url: str, peer_url: str) -> AdminApiAuthState |
 
 
 def is_remote_loopback_url(url: Url, peer_url: str) -> bool:
-    """Return whether an admin URL is a loopback address on what may be another machine."""
+    """Return whether a node's admin URL is a loopback address although its peer URL is not. That
+    node may be on another machine, where this node cannot reach its admin API.
+    """
     return url.address.is_loopback and not Url.parse(peer_url).address.is_loopback
 
 
 def make_unverified_connection(url: Url, seconds: float) -> http.client.HTTPConnection:
-    """Create a connection that does not verify the member, only for requests without
-    credentials.
+    """Create an HTTP or HTTPS connection to another node's admin API without verifying its TLS
+    certificate. Never send credentials over this connection.
     """
     host, port = url.address.host, url.address.port
     if not url.is_secure:

@@ -11,8 +11,8 @@ from kingbus.state.retention import ReplicaRetentionNeed
 from kingbus.texts import and_more_suffix
 
 REFUSED_LOGIN_WARNING_SECONDS: Final = 300.0
-"""A replica's refused login is reported for at least this long. By default a replica retries once a
-minute.
+"""The minimum time for which the cluster's status warns about a replica's refused login. It spans
+several of the replica's retries, which happen once a minute by default.
 """
 LAST_SEEN_TOLERANCE_SECONDS: Final = 15.0
 """The time at which a replica was last seen can be up to this much later than its real disconnect.

@@ -1,5 +1,6 @@
-"""Pure checks of a user's options for change data capture: its table list and its account on the
-source.
+"""Pure functions that validate and apply a user's options for change data capture: `--tables` (the
+tables whose changes the user receives) and `--queries-as` (the account under which the user's
+queries are forwarded to the source).
 """
 
 from base64 import b64decode, b64encode
@@ -15,13 +16,15 @@ from kingbus.security.secrets import QUERIES_PASSWORD_PURPOSE, ClusterSecret, Wr
 from kingbus.state.contents import copy_protobuf_message
 
 ALL_TABLE_LISTS_BYTES_MAX: Final = 256 << 10
-"""The size limit for the `--tables` patterns of all users together, because they are part of every
-stored copy of the cluster's state.
+"""The size limit for the `--tables` patterns of all users together, because every Raft snapshot
+contains them.
 """
 
 
 def encode_source_account(account: SourceAccount) -> str:
-    """Encode a source account in base64, as `schema.ChangeUsers.queries` expects."""
+    """Serialize the account under which a user's queries are forwarded to the source
+    (`--queries-as`) as base64, for the `queries` field of a `ChangeUsers` request.
+    """
     return b64encode(account.SerializeToString()).decode()
 
 
@@ -95,16 +98,17 @@ def check_no_shared_source_account(users: Iterable[User], channel: int, receiver
 
 
 def check_no_listener_user_clash(users: Iterable[User], name: str) -> None:
-    """Raise ConflictError if starting a node's listener with this user name would override a
-    cluster user that has `--tables` or `--queries-as`, and so lift its restrictions.
+    """Raise ConflictError if the account that `kingbus server start` creates would override a
+    cluster-wide user of the same name that has `--tables` or `--queries-as`, because that would
+    lift the user's restrictions.
     """
     if any(user.name == name and has_capture_options(user) for user in users):
         raise shadowed_user_error(name)
 
 
 def shadowed_user_error(name: str) -> ConflictError:
-    """Build the error for a user name that would be used both to start a node's listener and for a
-    user with `--tables` or `--queries-as`.
+    """Build the error for a user name that is used both by `kingbus server start` and by a user
+    with `--tables` or `--queries-as`.
     """
     return ConflictError(
         f"user {name} cannot both be a listener's own account (created by `server start`) and "
@@ -114,8 +118,8 @@ def shadowed_user_error(name: str) -> ConflictError:
 
 
 def table_filter_bypass_warnings(user: replies.UserData, caller: Caller) -> Iterator[str]:
-    """Yield warnings about ways around a user's table restriction that only the administrator can
-    close.
+    """Yield warnings if a user's `--tables` restriction can be bypassed, either through an admin
+    API without authentication or through queries forwarded to the source.
     """
     if user.tables and caller is CALLER_WITHOUT_AUTH:
         yield (
@@ -130,8 +134,8 @@ def table_filter_bypass_warnings(user: replies.UserData, caller: Caller) -> Iter
 
 
 def reencrypt_passwords(users: Iterable[User], secret: ClusterSecret) -> Iterator[User]:
-    """Yield copies of the users whose source password uses another key, re-encrypted with this
-    key.
+    """During a key rotation, yield a copy of each user whose `--queries-as` password is encrypted
+    with an older key, re-encrypted with `secret`.
     """
     for user in users:
         if not user.HasField("queries") or user.queries.password.key_id == secret.key_id:

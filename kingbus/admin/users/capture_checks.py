@@ -1,8 +1,8 @@
-"""Tests a user's table patterns and its account on the source, so that mistakes are noticed at
-once.
+"""Tests a new or changed user's `--tables` patterns and `--queries-as` account, so that typos and
+missing grants are noticed at once.
 
-All findings are warnings, because a user may be created before its tables, or while the source is
-down.
+Problems are only warnings, because a user may be created before its tables exist, or while the
+source is down.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -86,7 +86,10 @@ def _unmatched_pattern_warnings(
 async def _warnings_from_source(
     access: SourceAccess, account: SourceAccount, patterns: TablePatterns | None
 ) -> list[str]:
-    """Log in at the source, and return warnings about the table patterns, if there are any."""
+    """Log in to the source with a user's `--queries-as` account, and return warnings about
+    `--tables` patterns that match no table and about foreign keys that cascade from unlisted
+    tables.
+    """
     server = access.require_current_source()
     with trio.move_on_after(SOURCE_QUERY_SECONDS_MAX):
         with closing(await access.open(server, account, ClientSessionOptions())) as link:
@@ -177,8 +180,9 @@ async def _can_read_all_tables(link: PassThroughConnection, patterns: TablePatte
 async def _find_table_names_in_log(
     log: ReadableBinlog, patterns: TablePatterns
 ) -> _DatabaseTablePairs:
-    """Search the log for some tables that match the patterns, ignoring case. The patterns share the
-    time limit.
+    """Search the binary log for names of tables that match a user's `--tables` patterns, ignoring
+    case, in order to detect patterns that match nothing. All patterns together get
+    `LOG_SEARCH_SECONDS_MAX`.
     """
     names: _DatabaseTablePairs = []
     wanted = (*patterns.inclusions, *patterns.exclusions)
@@ -186,8 +190,8 @@ async def _find_table_names_in_log(
     for done, pattern in enumerate(wanted):
         share = max(deadline - trio.current_time(), 0) / (len(wanted) - done)
         texts = [pattern.text.removeprefix("!")]
-        # Add the exclusions to the search, so that excluded tables do not use up the limited number
-        # of results.
+        # Pass the user's excluding (`!`) patterns to the search too, so that excluded tables do not
+        # fill the limited number of results.
         if not pattern.text.startswith("!"):
             texts += (each.text for each in patterns.exclusions)
         search = TransactionSearch(

@@ -15,8 +15,9 @@ from kingbus.texts import escape_and_truncate
 def foreign_key_cascade_warnings(
     keys: Iterable[ForeignKey], patterns: TablePatterns
 ) -> Iterator[str]:
-    """Yield a warning if any of these foreign keys cascades from an unlisted table into a listed
-    table.
+    """Yield a warning if a foreign key cascades from a table outside a user's `--tables` patterns
+    into a table inside them. The binary log omits cascaded row changes, so the user's replica would
+    miss them.
     """
     outward = [
         (str(key.child), exact_table_pattern(key.parent.schema, key.parent.name))

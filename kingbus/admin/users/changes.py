@@ -1,9 +1,9 @@
-"""Creates, changes and drops the cluster's users, who log in to the API, the command line and SQL
-alike.
+"""The admin API routes that create, change and drop user accounts, which are valid for the API, the
+command line and SQL.
 
-The node that receives the request creates the password and its verifier, so only the client gets
-the password itself. Like an SQL statement, the request becomes a `ChangeUsers`, which the leader
-turns into a command with `plan`.
+The node that receives a request hashes the password, so the password itself is never forwarded. The
+Raft leader gets a `ChangeUsers` request, as for SQL statements, and turns it into a Raft log
+command with the module `plan`.
 """
 
 import secrets
@@ -74,10 +74,11 @@ _log = get_logger("admin")
 
 
 async def send_user_change(forward: Forward, order: dict[str, Any]) -> list[str]:
-    """Have the leader perform a `ChangeUsers`, and return the users that were skipped.
+    """Send an account change (a `ChangeUsers` body) to the Raft leader, and return the accounts
+    that were skipped, as with IF EXISTS.
 
-    An older leader refuses fields that it does not know, so after a refusal the request is sent
-    again in an older format.
+    If the leader runs an older kingbus version and rejects unknown fields, the change is resent in
+    an older format where possible.
     """
     left_out: list[str]
     try:
@@ -94,8 +95,9 @@ async def send_user_change(forward: Forward, order: dict[str, Any]) -> list[str]
             ) from error
         if "only_rights" in order:
             return await _send_as_grant_and_revoke(forward, order)
-        # Retry without the digests for fast logins, which an older leader does not know. They only
-        # save a full authentication.
+        # Resend the change without the `caching_sha2_password` digests, which a leader of an older
+        # kingbus version rejects. Without them, the user's first login merely needs a full
+        # authentication.
         users = [_dict_without_keys(user, "sha2_digest") for user in order["users"]]
         left_out = await forward("PUT", CHANGE_USERS_PATH, {**order, "users": users})
     return left_out
@@ -142,8 +144,8 @@ class LeaderUserStore:
         self._node = node
         self._relays = relays
         self.lock = trio.Lock()
-        """This lock is held while users change, so that two requests do not both decide on the same
-        state.
+        """Held from validating an account change until it is in the Raft log, so that two
+        concurrent requests cannot, for example, both create the same user.
         """
 
     @LeaderCall(
@@ -156,7 +158,9 @@ class LeaderUserStore:
         ),
     )
     async def change_users(self, request: schema.ChangeUsers) -> list[str]:
-        """Change the cluster's users, and return the names of the users that were skipped."""
+        """On the Raft leader, validate an account change and write it to the Raft log. Return the
+        accounts that were skipped, as with IF EXISTS.
+        """
         async with self.lock:
             change = plan_user_changes(self._relays.state, request)
             if change.changes is not None:
@@ -186,11 +190,11 @@ class LeaderUserStore:
                 capture.check_no_shared_source_account(users.values(), number, source.user)
 
     def _check_password_key_is_current(self, account: SourceAccount) -> None:
-        """Raise UnavailableError if the password was encrypted with a key other than the current
-        one.
+        """Raise UnavailableError if a `--queries-as` password was encrypted with a cluster key that
+        has since been rotated.
 
-        A password that is encrypted with the former key and arrives after
-        `reencrypt_source_passwords` would become unreadable.
+        The rotation may already have re-encrypted all stored passwords, so this one would become
+        unreadable once the former key is dropped.
         """
         announced = self._relays.state.cluster_key
         if announced is not None and announced.key_id != account.password.key_id:
@@ -201,7 +205,9 @@ class LeaderUserStore:
             )
 
     async def reencrypt_source_passwords(self) -> None:
-        """Re-encrypt the passwords of the users' source accounts with the current cluster key."""
+        """During a key rotation, re-encrypt the stored `--queries-as` passwords of all users with
+        the new cluster key.
+        """
         async with self.lock:
             state, secret = self._relays.state, self._keys.secret
             users = (
@@ -304,7 +310,9 @@ class UserOperations:
     async def create(
         self, request: schema.CreateUser, call: HttpRequestContext
     ) -> replies.NewUserData:
-        """Create a user; its password is shown only here."""
+        """Create a user account. If the request has no password, generate one and return it in this
+        reply; it cannot be retrieved later.
+        """
         number, host = self._channel_number(request.channel), request.host or ANY_HOST
         captured = await self._build_capture_fields(request, request.name, User())
         password = request.password or secrets.token_urlsafe(_GENERATED_PASSWORD_BYTES)
@@ -332,8 +340,8 @@ class UserOperations:
     async def change(
         self, request: schema.ChangeUser, call: HttpRequestContext
     ) -> replies.NewUserData:
-        """Change a user's role, password, tables or account on the source. The rights of a user
-        that was created by `server start` cannot be changed here.
+        """Change a user's role, password, `--tables` or `--queries-as` options. The role of an
+        account that `kingbus server start` created cannot be changed here.
         """
         options: dict[str, object] = {"role": request.role, "new_password": request.new_password}
         if request.password is not None:
@@ -408,8 +416,8 @@ class UserOperations:
     async def _build_capture_fields(
         self, request: schema.CaptureOptions, name: str, stored: User
     ) -> dict[str, object]:
-        """Build the `ChangeUsers` fields for the user's tables and source account, encrypting the
-        password.
+        """Convert a request's `--tables` and `--queries-as` options to fields of a `ChangeUsers`
+        request, encrypting the `--queries-as` password with the cluster key.
         """
         fields: dict[str, object] = {"tables": request.tables} if request.tables else {}
         if has_wildcards_or_exclusions(request.tables or ()):
@@ -467,11 +475,11 @@ class UserOperations:
     def _resolve_account(
         self, request: schema.NameUser, command: str, options: Mapping[str, object]
     ) -> _ResolvedAccount:
-        """Find the account that a request names.
+        """Find the account that a request names. If it gives no host, use the only account of that
+        name, or else `name@%`.
 
-        If the request gives no host, use the only account of that name, or else the account for any
-        host, as SQL does. Raises NotFoundError, or ConflictError with a hint that repeats `command`
-        and `options` for each matching account.
+        Raises NotFoundError, or ConflictError if the name is ambiguous. `command` and `options` are
+        used to suggest a full command line for each matching account.
         """
         number, listed = self._channel_number(request.channel), self.all(request.channel)
         name, host = request.name, request.host
@@ -507,7 +515,9 @@ class UserOperations:
         )
 
     def _listener_configs_by_channel(self) -> Iterator[Mapping[int, ServerConfig]]:
-        """Yield the listener configurations of each channel, without those of removed members."""
+        """For each replication channel, yield the address and accounts of every node's port for
+        replicas, keyed by member id. Nodes that were removed from the cluster are omitted.
+        """
         members = {member.id for member in self._node.cluster}
         for state in self._states().values():
             yield {number: each for number, each in state.servers.items() if number in members}

@@ -19,10 +19,11 @@ from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTls
 
 
 class AdminApiAccountChecker:
-    """Authenticates accounts for the admin API.
+    """Checks user names, passwords and client certificates for the admin API.
 
-    `users` returns the cluster's users, `listener` returns this node's own listener with its users,
-    and `channels` returns the number of each channel by name.
+    `users` returns the cluster-wide accounts. `listener` returns the configuration of this node's
+    port for replicas, which holds the accounts from `kingbus server start`. `channels` maps
+    replication channel names to numbers.
     """
 
     def __init__(
@@ -34,10 +35,11 @@ class AdminApiAccountChecker:
         catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         knows_accounts: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
-        """Set up the login checks.
+        """Set up authentication for the admin API.
 
-        `catch_up` waits until `users` returns the current users. `knows_accounts` returns whether
-        the users are recent enough for a login, and needs no leader.
+        `catch_up` waits until this node has applied the latest account changes from the Raft
+        leader. `knows_accounts` returns whether this node's accounts are recent enough for a login,
+        and works without a leader.
         """
         self._knows_accounts = knows_accounts
         self.catch_up = catch_up
@@ -71,10 +73,11 @@ class AdminApiAccountChecker:
     async def authenticate_password(
         self, name: str, password: str, *, host: str, client: ConnectionTls = NO_TLS_CONNECTION
     ) -> Caller | None:
-        """Check a name and a password, and return the caller.
+        """Authenticate an admin API request by user name and password, and return the caller with
+        its role.
 
-        Returns None if the password is wrong, the account is not for this host, or its TLS
-        requirement is not met.
+        Return None if the password is wrong, the account does not allow this client address, or its
+        TLS requirement is not met.
         """
         self._refresh_users()
         user, given = self._users.find(name, host), password.encode()
@@ -82,8 +85,8 @@ class AdminApiAccountChecker:
         if not 0 < len(given) <= auth.PASSWORD_BYTES_MAX:
             is_right = False
         elif not (is_right := _matches_fast_digest(account, given)):
-            # Do the slow check even if there is a digest, because the timing must not reveal which
-            # names exist.
+            # The fast digest did not match, so do the slow password check. Do it in every such
+            # case, so that the response time does not reveal which users exist.
             async with self._hashing:
                 is_right = await trio.to_thread.run_sync(self._users.check_password, account, given)
         # Also refuse the temporary user of a point-in-time recovery, because it may see only a part
@@ -132,8 +135,8 @@ class AdminApiAccountChecker:
         return names.get(number, f"number {number}")
 
     def _refresh_users(self) -> None:
-        """Reload the users if the log's user table has changed. Each change replaces the table
-        object.
+        """Rebuild the login lookup table if the accounts in the Raft log have changed. Every change
+        replaces the accounts mapping, so comparing object identity is enough.
         """
         users, listener = self._stored(), self._listener()
         if self._seen[0] is not users or self._seen[1] is not listener:
@@ -151,7 +154,9 @@ def _certificate_suffices(user: ServerUser) -> bool:
 
 
 def _matches_fast_digest(account: auth.Account, password: bytes) -> bool:
-    """Return whether one of the account's digests for fast logins matches the password."""
+    """Return whether the password matches the cached `caching_sha2_password` digest of the
+    account's current or secondary password. This avoids the slow password hash.
+    """
     digest = auth.sha2_fast_digest(password)
     known = (each.fast_digest for each in account.current_and_retained)
     return any(each is not None and secrets.compare_digest(digest, each) for each in known)

@@ -1,8 +1,9 @@
-"""Pure functions that turn a change of users into one command for the log, or refuse it as a whole.
+"""Pure functions that validate a request to create, change or drop accounts, and turn it into a
+single Raft log command.
 
-There are two kinds of users. A cluster user is stored once in the log and may log in at every
-member's listener; these users are created, changed and dropped here. A listener's own user is
-stored with the listener that was started with that user, and a cluster user cannot take its name.
+Cluster-wide accounts can log in at every node. Node-local accounts are created by `kingbus server
+start` and stored with that node's port configuration; a cluster-wide account cannot be created with
+the same name.
 """
 
 from base64 import b64decode, b64encode
@@ -23,8 +24,8 @@ from kingbus.state.relay_state import RelayState
 from kingbus.texts import format_shell_arguments
 
 USERS_MAX: Final = 1000
-"""The most users that a cluster may have. Each adds about 150 bytes to every stored copy of the
-cluster's state.
+"""The maximum number of user accounts in a cluster. Each adds about 150 bytes to every Raft
+snapshot.
 """
 
 
@@ -39,10 +40,12 @@ class PlannedUserChange:
 
 
 def plan_user_changes(state: RelayState, order: schema.ChangeUsers) -> PlannedUserChange:
-    """Plan the changes to propose for a user request.
+    """Validate a request to create, change or drop accounts, and return the changes to write to the
+    Raft log.
 
-    Raises NotFoundError for missing users (unless `lenient`), ConflictError for users that already
-    exist or belong to a listener, and BadRequestError for an unusable verifier or host.
+    Raises NotFoundError for missing accounts (unless `lenient`, as with IF EXISTS), ConflictError
+    for accounts that already exist or that `kingbus server start` manages, and BadRequestError for
+    an invalid password hash or host.
     """
     if order.action == "create":
         return _plan_user_creation(state, order, listener_user_names(state.servers))
@@ -185,7 +188,9 @@ def _with_tls_requirement(user: User, order: schema.ChangeUsers) -> User:
 
 
 def encode_password_verifiers(user: User) -> dict[str, str]:
-    """Encode a user's password verifiers as the fields of `schema.ChangedUser`."""
+    """Encode a user's password hashes in base64, as the `sha2`, `native` and `sha2_digest` fields
+    of a `ChangedUser` request.
+    """
     return {
         "sha2": b64encode(user.sha2_verifier).decode(),
         "native": b64encode(user.native_verifier).decode(),
@@ -194,8 +199,8 @@ def encode_password_verifiers(user: User) -> dict[str, str]:
 
 
 def build_change_users_request(user: User, *, is_new: bool) -> schema.ChangeUsers:
-    """Build the request that creates this user, or that applies the password and the rights set in
-    `user`.
+    """Build the `ChangeUsers` request for the Raft leader that creates `user` (if `is_new`), or
+    else sets the existing account's password and rights to those given in `user`.
     """
     changed: dict[str, object] = {"name": user.name, "host": user.host or ANY_HOST}
     if user.sha2_verifier:
@@ -281,8 +286,8 @@ def _edit_listener_users(
 
 
 def listener_user_names(servers: Mapping[int, ServerConfig]) -> set[str]:
-    """Return the names of the users that were created by starting a node's listener for replicas,
-    as opposed to cluster-wide users.
+    """Return the names of the node-local accounts that `kingbus server start` created on any
+    node.
     """
     return {user.name for server in servers.values() for user in server.users}
 
@@ -290,12 +295,11 @@ def listener_user_names(servers: Mapping[int, ServerConfig]) -> set[str]:
 def list_users_for_listener(
     cluster: Mapping[str, User], own: Sequence[User], channel: int
 ) -> list[ServerUser]:
-    """List the users that may log in at a node's listener for replicas: first the users with which
-    that listener was started (`own`), then the cluster-wide users.
+    """List the accounts that may log in at a node's port for replicas: the node-local accounts from
+    `kingbus server start` (`own`), then the cluster-wide accounts.
 
-    A listener's own users are known nowhere else, so on a named channel they are bound to that
-    channel. An own user, which a configuration file may name, is dropped if it would override a
-    cluster user that has `--tables` or `--queries-as`.
+    Node-local accounts are restricted to the port's replication channel. A node-local account is
+    omitted if it would override a cluster-wide account that has `--tables` or `--queries-as`.
     """
     own = [
         user

@@ -1,4 +1,6 @@
-"""Tries the accounts of `--queries-as` at the source, for `kingbus doctor`."""
+"""Tests, for `kingbus doctor`, whether the source server accepts the accounts under which kingbus
+forwards users' SQL queries (`--queries-as`).
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -27,10 +29,11 @@ _ChannelAndAccount = tuple[str, SourceAccount]
 
 
 class SourceLoginChecker:
-    """Tests whether the sources accept the users' `--queries-as` accounts.
+    """Tests whether the source servers accept the accounts under which users' SQL queries are
+    forwarded (`--queries-as`).
 
-    `state` returns the default channel's state, and `access` returns the source access for a
-    channel's name.
+    `state` returns the cluster-wide state. `access` takes a replication channel's name and returns
+    the object that opens connections to its source.
     """
 
     TAG = "users"

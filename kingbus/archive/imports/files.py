@@ -60,7 +60,9 @@ _SIDECAR_FILE_SUFFIXES: Final = frozenset({".idx", ".json", ".md5", ".sha1", ".s
 
 
 class ImportRefusedError(ArchiveError):
-    """The files cannot be imported as they are."""
+    """`kingbus archive import` rejects the binlog files, for example because one is damaged or
+    missing.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,8 +83,9 @@ class FileHead:
 
 @dataclass(slots=True, kw_only=True)
 class FoundBinlogFile:
-    """A binlog file found for the import. It has either a `first_events` or a `read_error`.
-    `display_path` is its path relative to the import directory.
+    """A binlog file that `kingbus archive import` has found on disk. Either `first_events` holds
+    its parsed first events, or `read_error` says why they are unreadable. `display_path` is
+    relative to the import directory.
     """
 
     path: Path
@@ -205,9 +208,10 @@ def _walk_directory(directory: Path, without: Path | None, notes: list[str]) -> 
 
 
 def _classify_other_files(others: Iterable[FoundBinlogFile], found: DirectoryContents) -> None:
-    """Classify the files that were not recognized as binlog files.
+    """Examine the files in the import directory that do not begin like a binlog file. Read `.index`
+    and `auto.cnf` files, and note unsupported archive formats.
 
-    A file that has the name of a missing binlog file is recorded as that binlog file, with a fault.
+    A file that is named like a missing binlog file is added to `found.files` with a `read_error`.
     """
     names = {file.name for file in found.files}
     bases = set(map(binlog_base_name, names))

@@ -93,8 +93,8 @@ def scan_file(file: FoundBinlogFile) -> ScannedBinlogFile:
         try:
             return _scan_in_gtid_mode(file, gtid_mode=True)
         except SourceError:
-            # A file does not state whether all its transactions have GTIDs. Assuming that they do
-            # is much faster, so the slower mode is only the fallback.
+            # Parse the file again, this time allowing transactions without GTIDs. The first attempt
+            # assumes that all have GTIDs, because that is much faster.
             return _scan_in_gtid_mode(file, gtid_mode=False)
     except (SourceError, DamagedObjectError, MalformedEventError) as error:
         raise ImportRefusedError(

@@ -32,12 +32,14 @@ from kingbus.mysql.versions import server_flavor_of
 from kingbus.texts import and_more_suffix, quote_shell_word
 
 ROTATION_SECONDS_MAX: Final = 3600
-"""The longest accepted time between the end of a file and the start of the next.
-
-It is generous because a ROTATE may carry the start time of the statement before it.
+"""For imported binlog files without GTIDs: the longest accepted time between the end of one file
+and the start of the next. It is generous because a ROTATE event may carry the start time of a long
+statement before it.
 """
 _BINLOG_NAME_PATTERN: Final = re.compile(r"[^/\\]{1,180}\.\d{1,18}")
-"""The accepted file names. They are restricted because they become part of object keys."""
+"""The binlog file names that an import accepts, such as `binlog.000001`. They are restricted
+because they become part of the archive's object keys.
+"""
 _SEPARATE_SERVERS_HINT: Final = "put each server's files into a directory of their own"
 
 
@@ -168,8 +170,8 @@ def scan_and_verify_sequence(
             error.hint = _add_file_range_hints(error.hint, files[:at], after)
             raise
     if not all(file.name for file in files):
-        # Sort again with the scan results, because files without transactions may have begun in the
-        # same second.
+        # Some files have no number in their name, so sort again using their contents. Timestamps
+        # alone are ambiguous, because files without transactions can begin in the same second.
         scans.sort(
             key=lambda it: (
                 _file_age_sort_key(it.first_events),
@@ -371,8 +373,8 @@ def _abbreviate_gtids(gtids: GtidSet) -> str:
 def describe_import_caveats(
     scans: Sequence[ScannedBinlogFile], indexed: Collection[str]
 ) -> Iterator[str]:
-    """Yield notes for the operator about an accepted sequence, such as files that were not closed
-    or have no checksums.
+    """Yield warnings for the operator about binlog files that can be imported but are imperfect,
+    such as files that the server never closed or that have no checksums.
     """
     for scan, following in pairwise(scans):
         if not scan.ends_with_rotate_or_stop:

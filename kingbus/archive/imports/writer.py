@@ -1,9 +1,9 @@
-"""Writes a verified sequence of binlog files into an archive, in the same form that a relay would
-write.
+"""Writes the verified binlog files of `kingbus archive import` into an archive, in the same format
+that a running cluster uses.
 
 Files are written oldest first, so an interrupted import leaves a shorter but valid archive. If the
-server has not closed the last file, that file is written as pieces, which a relay or a later import
-can continue. Every call blocks.
+server has not closed the last file, it is stored as partial uploads, which a cluster or a later
+import can continue. Every call blocks.
 """
 
 import hashlib
@@ -61,8 +61,8 @@ class ImportResult:
 
 
 class ImportWriter:
-    """Writes one import into an archive. Its methods raise ImportRefusedError and the store's
-    errors.
+    """Writes the binlog files of one `kingbus archive import` into an archive. Its methods raise
+    ImportRefusedError if the files do not fit the archive, and pass on storage errors.
     """
 
     def __init__(self, store: Store, compression: str) -> None:
@@ -86,10 +86,11 @@ class ImportWriter:
         purged: GtidSet,
         begin: Callable[[str], None],
     ) -> ImportResult:
-        """Add the files that the archive lacks, calling `begin` with each file's path.
+        """Upload the scanned binlog files that the archive does not have yet, calling `begin` with
+        each file's path to report progress.
 
-        `uuid` is the server's UUID if it is known. `purged` has the GTIDs that the server executed
-        but that no binlog file lists.
+        `uuid` is the source server's UUID, if known. `purged` holds the GTIDs that the server
+        executed but that no binlog file lists.
         """
         ordinal, executed, origin = self._find_start_in_archive(scans, purged)
         source = _infer_source_server(
@@ -202,10 +203,9 @@ class ImportWriter:
         return more <= 0 and (held.row.closed or not scan.file_metadata.closed)
 
     def _check_may_add(self, scan: ScannedBinlogFile, held: ArchivedFile | None) -> None:
-        """Raise ImportRefusedError if the file cannot be added to this archive.
-
-        Files can be added only to an archive written solely by imports, because a cluster numbers
-        its files by its own log.
+        """Raise ImportRefusedError if the archive was written by a running cluster, whose own file
+        numbering an import would disturb, or if it already has a different binlog file at this
+        file's place in the sequence.
         """
         sources = (file.origin.source for file in self._held)
         if find_backup_list_keys(self._store) or any(
@@ -298,11 +298,11 @@ def _find_unlogged_gtids(last: ScannedBinlogFile, purged: GtidSet) -> GtidSet:
 def _infer_source_server(
     scans: Sequence[ScannedBinlogFile], before: GtidSet, uuid: str, known: ReceiverSession | None
 ) -> ReceiverSession:
-    """Describe the source server from its binlog files. `known` is the description from an earlier
-    import.
+    """Infer the source server's UUID, id, version and GTID mode from its imported binlog files.
+    `known` is the result of an earlier import.
 
-    If the UUID is wrong or missing, the relay treats the server as a new source and continues by
-    GTID.
+    If the UUID is wrong or missing, a cluster restored from this archive treats the server as a new
+    source and continues by GTID.
     """
     head = scans[-1].first_events
     version, server_id = head.description.server_version, head.header.server_id

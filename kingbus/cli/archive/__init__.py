@@ -1,1 +1,3 @@
-"""`kingbus archive`: binlog files in a store outside the cluster."""
+"""Implements `kingbus archive`, the commands for the copy of the binlog files that is kept outside
+the cluster, in S3 or a directory.
+"""

@@ -1,4 +1,6 @@
-"""`kingbus archive ...`: closed binlog files in a store outside the cluster."""
+"""Defines the `kingbus archive` subcommands, which list, verify, decrypt and import the binlog
+files that are archived in S3 or a directory.
+"""
 
 from pathlib import Path
 from typing import Annotated
@@ -40,7 +42,7 @@ def status(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Show the state of the archive."""
+    """Show the state of the binlog archive."""
     with create_admin_client(admin, token_file) as api:
         archive = api.get_archive()
     if as_json:
@@ -57,7 +59,7 @@ def list_files(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """List the files in the archive. Exits with 1 if some cannot be read."""
+    """List the archived binlog files. Exits with 1 if some cannot be read."""
     with create_admin_client(admin, token_file) as api:
         archive, files = api.get_archive(), api.get_archive_files()
     show_json(files) if as_json else show_table(files, _ARCHIVE_FILE_COLUMNS)
@@ -178,10 +180,10 @@ def import_files(
     ] = False,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Check existing binlog files and import them into an archive. Needs no running node.
+    """Check a directory's binlog files and import them into an archive. Needs no running node.
 
-    Relay logs and other files are left out. If there are several copies of a file, the longest copy
-    is used.
+    Relay logs and files that are not binlogs are ignored. If there are several copies of a binlog
+    file, the longest copy is used.
     """
     from kingbus.archive.imports.sequence import ImportOptions
     from kingbus.cli.archive.file_import import imported

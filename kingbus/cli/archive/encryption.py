@@ -1,4 +1,6 @@
-"""Performs `kingbus archive decrypt` and `kingbus archive keys`, without a node."""
+"""Implements `kingbus archive decrypt` and `kingbus archive keys`. Both read the binlog archive
+directly, so they need no running kingbus node.
+"""
 
 import hashlib
 import os
@@ -29,8 +31,8 @@ PARALLEL_HEADER_READS: Final = 8
 
 
 class KeyUse(TypedDict):
-    """One row of `kingbus archive keys`. `key` is "none" for the row that counts unencrypted
-    objects.
+    """One row of `kingbus archive keys`: an encryption key, and how many archive objects are
+    encrypted with that key. `key` is "none" in the row for unencrypted objects.
     """
 
     key: str
@@ -56,8 +58,8 @@ def store_of(source: str | None, config: Path | None, key_file: Path | None) -> 
 
 
 def key_uses(store: EncryptingStore) -> list[KeyUse]:
-    """Read the header of every object to find out which keys the archive needs. Raises
-    ArchiveError.
+    """Return one row per encryption key for `kingbus archive keys`, by reading from each archive
+    object's header which key encrypted the object. Raises ArchiveError.
     """
     names = [
         name
@@ -102,10 +104,11 @@ def key_uses(store: EncryptingStore) -> list[KeyUse]:
 
 
 def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
-    """Decrypt the named files, or all files, into `directory`.
+    """Decrypt the archived binlog files with these names (all files if `names` is empty) into
+    `directory`.
 
-    If a file is damaged or its key is lost, the other files are still written before the error is
-    raised.
+    If a file is damaged or its encryption key is missing, the other files are still written before
+    the error is raised.
     """
     catalogue = Catalogue(store)
     catalogue.update_cache(catalogue.load())
@@ -122,8 +125,8 @@ def decrypt_files(store: Store, names: Sequence[str], directory: Path) -> None:
     faults: list[str] = []
     if not names:
         faults += catalogue.damaged.values()
-    # Check for gaps only if all catalogue entries can be decrypted, because an unreadable entry
-    # would look like a gap.
+    # Look for missing binlog files only if the metadata of all archived files could be decrypted.
+    # Otherwise, a file with unreadable metadata would wrongly be reported as missing.
     if not names and not locked:
         chain = find_missing_files_and_gaps(
             catalogue.files(), {file.key for file in files.values()}
@@ -167,8 +170,8 @@ def _verified_file_chunks(store: Store, file: ArchivedFile) -> Iterator[bytes]:
 
 
 def _raw_object_chunks(store: Store, key: str) -> Iterator[bytes]:
-    """Yield the content of a stored file that has no catalogue entry. The content is not
-    decompressed.
+    """Yield the bytes of an archived binlog file whose metadata is missing from the archive. The
+    bytes are decrypted, but are neither decompressed nor checked against the file's checksums.
     """
     at = 0
     while chunk := store.get(key, at, CHUNK_BYTES):
@@ -177,7 +180,9 @@ def _raw_object_chunks(store: Store, key: str) -> Iterator[bytes]:
 
 
 def _write_file_atomically(directory: Path, name: str, content: Iterator[bytes]) -> Path:
-    """Write a temporary file, and rename it to `name` once all content has passed the checks."""
+    """Write `content` to a temporary file in `directory`, and rename the file to `name` only when
+    it is complete. If reading `content` fails, no partial file remains.
+    """
     path = directory / name
     if path.name != name:
         raise DamagedObjectError(f"{name!r} is not the name of a file")

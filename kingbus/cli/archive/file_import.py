@@ -1,5 +1,5 @@
-"""Performs `kingbus archive import`: opens the store, shows the progress and summarizes the
-result.
+"""Implements `kingbus archive import`, which uploads existing binlog files from a directory to an
+archive, shows the progress, and summarizes the result.
 """
 
 import fcntl
@@ -53,7 +53,8 @@ def imported(
     if folder is not None and folder.resolve() == directory.resolve():
         raise UsageError("--to must name another directory than the one with the files")
     if folder is None or os.path.lexists(folder):
-        # Open the archive now, so that a wrong encryption key is reported before the slow scan.
+        # Open the destination archive now, so that a wrong encryption key is reported before the
+        # slow check of all binlog files.
         ImportWriter(store, archive.compression)
     found = find_files(directory, without=folder)
     if not found.files:
@@ -125,8 +126,9 @@ def _notes_about_source(source: ReceiverSession) -> Iterator[str]:
 
 @contextmanager
 def _locked_directory(folder: Path | None) -> Iterator[None]:
-    """Create and lock the archive's directory. The lock keeps out a second import, which would
-    write to the same unfinished files.
+    """Create the destination directory of `kingbus archive import`, and lock it for the duration of
+    the `with` block, so that two imports cannot write the same temporary files. Does nothing if
+    `folder` is None (an S3 archive).
     """
     if folder is None:
         yield

@@ -1,7 +1,7 @@
-"""Performs `kingbus archive verify`, and shows its progress.
+"""Implements `kingbus archive verify`, and shows its progress.
 
-All files are read, either through a node or directly from the store. `archive.verify` defines the
-faults.
+Every archived binlog file is read, either through a running node or directly from S3 or the archive
+directory. The checks themselves are in `kingbus.archive.verify`.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,8 +33,8 @@ HTTP_NOT_FOUND: Final = 404
 
 
 class ArchiveListing(NamedTuple):
-    """The (name, size) of each file to verify, and the (file, problem) of each fault found without
-    reading the files.
+    """The starting point of `kingbus archive verify`: the (name, size) of each archived binlog file
+    to read, and the (file, problem) of each problem that already shows in the archive's metadata.
     """
 
     files: Sequence[tuple[str, int]]
@@ -62,14 +62,14 @@ class VerifiableArchive(Protocol):
     def files(self) -> ArchiveListing: ...
 
     def check(self, name: str, advance: Callable[[int], None]) -> str:
-        """Verify one file, and return its fault or "". `advance` is called with the size of each
-        part that was read.
+        """Verify one archived binlog file. Return a description of the damage, or "" if the file is
+        intact. `advance` is called with the size of each chunk that was read, to show progress.
         """
         ...
 
 
 class ArchiveOfNode:
-    """The archive as read by a running node."""
+    """Lists and verifies archived binlog files through the admin API of a running kingbus node."""
 
     def __init__(self, api: "AdminClient") -> None:
         self._api = api
@@ -89,7 +89,8 @@ class ArchiveOfNode:
                 part = self._api.post_archive_verify_file({"file": name, "chunk": chunk})
             except AdminApiError as error:
                 if error.status == HTTP_NOT_FOUND:
-                    # Report no fault, because the file has been deleted since it was listed.
+                    # Do not report the binlog file as damaged: it was deleted from the archive
+                    # after the verification had listed it.
                     return ""
                 raise
             advance(part["size"])
@@ -100,7 +101,9 @@ class ArchiveOfNode:
 
 
 class ArchiveInStore:
-    """The archive, read without a node. One chunk is in memory at a time."""
+    """Lists and verifies archived binlog files by reading S3 or the archive directory directly,
+    without a running node. Only one chunk of a file is in memory at a time.
+    """
 
     def __init__(self, store: "Store") -> None:
         self._catalogue = Catalogue(store)
@@ -136,8 +139,9 @@ class ArchiveInStore:
 
 
 def verified(archive: VerifiableArchive) -> ArchiveVerificationResult:
-    """Verify every file of an archive. Return the number of files and bytes read, the faults and
-    the accepted gaps.
+    """Verify every binlog file in an archive. Return the number of files and bytes, the problems
+    found, and the missing transactions that an operator has accepted with `kingbus source
+    accept-gap`.
     """
     files, faults, gaps = archive.files()
     missing = {name for name, problem in faults if problem.endswith("is missing")}
@@ -161,8 +165,9 @@ def verified(archive: VerifiableArchive) -> ArchiveVerificationResult:
 
 
 def store_at(place: str | None, file: Path) -> "EncryptingStore":
-    """Open the archive at a URL or path, or else the configured archive, with the keys from a
-    configuration file.
+    """Open the binlog archive at `place` (an S3 URL or a directory), using the credentials and
+    encryption keys from the configuration file `file`. If `place` is None, open the archive that
+    the file configures.
     """
     from kingbus.config import AuthSection, TlsSection
     from kingbus.daemon.startup.archive import open_store
@@ -173,7 +178,8 @@ def store_at(place: str | None, file: Path) -> "EncryptingStore":
         config = with_archive(config, place)
     if config.archive is None:
         raise UsageError(f"{file} has no archive section: name the archive with --from")
-    # Drop the other sections of the configuration, so that their secrets need not be readable.
+    # Drop the source, server, auth and TLS settings from the configuration, so that opening the
+    # archive does not require read access to their password and key files.
     without = {"source": None, "server": None, "channels": (), "auth": AuthSection()}
     only = config.model_copy(update={"tls": TlsSection(), **without})
     return open_store(options_of(only))

@@ -1,1 +1,3 @@
-"""`kingbus binlog`: the binlog files, their events, searches and exports."""
+"""Implements `kingbus binlog`, the commands that list, search and export the relay's binlog files
+and their events.
+"""

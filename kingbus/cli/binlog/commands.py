@@ -40,7 +40,9 @@ binlog_group = typer.Typer(
 )
 
 LISTED_REPLICAS_MAX = 20
-"""The maximum number of replicas that the warning before a purge lists by name."""
+"""Before `kingbus binlog purge` deletes files, it warns about the replicas that still need them. At
+most this many replicas are named.
+"""
 
 _FILE_COLUMNS = {
     "name": "FILE",
@@ -104,7 +106,8 @@ def purge(
     """
     if bool(to) == bool(before):
         raise UsageError("give either --to FILE or --before TIME")
-    # Pass an unparsable time on unchanged, because the node reports an invalid time itself.
+    # If the --before time cannot be parsed here, send the text to the node unchanged; the node then
+    # reports the error.
     with suppress(UsageError):
         before = before and parse_time_option("--before", before, UTC).isoformat()
     until: PurgeBinlogs = {"to": to} if to else {"before": before}
@@ -120,7 +123,10 @@ def purge(
 
 
 def kept_note(to: str, files: Sequence[str]) -> str:
-    """Explain why files before `to` remain after a purge. Return "" if all of them were purged."""
+    """Return a warning if `kingbus binlog purge --to` left older binlog files in place because they
+    are still being read; otherwise return "". `files` are the names of the remaining files, oldest
+    first.
+    """
     if not to or not files or files[0] == to:
         return ""
     return (
@@ -130,8 +136,9 @@ def kept_note(to: str, files: Sequence[str]) -> str:
 
 
 def _warn_of_cut_off_replicas(api: "AdminClient", channel: str, until: PurgeBinlogs) -> bool:
-    """Warn about replicas that still need the files to be purged. Return whether there may be any
-    such replica.
+    """Before `kingbus binlog purge`, print a warning for each disconnected replica that still needs
+    a binlog file that would be deleted. Return True if there are such replicas, or if the cluster
+    cannot tell right now.
     """
     from kingbus.admin.api.client import AdminApiError
 
@@ -141,8 +148,8 @@ def _warn_of_cut_off_replicas(api: "AdminClient", channel: str, until: PurgeBinl
         if not error.status:
             raise
         if error.status != 503:
-            # Show no warning, because the purge request reports errors itself, and older nodes lack
-            # this API route.
+            # Skip the warning about replicas that need the purged files. Either the node is too old
+            # for `GET /binlog/purge`, or the purge request itself will fail with the same error.
             return False
         print_stderr(f"kingbus: warning: replicas may still need these files: {error}")
         return True
@@ -200,8 +207,8 @@ def events(
 
 
 def add_rows(api: "AdminClient", channel: str, file: str, events: list[dict[str, Any]]) -> None:
-    """Fetch and decode a file's row events, and add the result to each event under the key
-    `rows`.
+    """For `kingbus binlog events --rows`, download the listed events from the node, decode their
+    changed rows, and store the rows in each event's dict under the key `rows`.
     """
     from kingbus.cli.binlog.file_sources import RunningNodeBinlogFiles
 

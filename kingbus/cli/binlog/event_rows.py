@@ -9,7 +9,7 @@ from kingbus.mysql.versions import parse_server_version
 
 READ_BUFFER_BYTES: Final = 1 << 20
 DECODED_EVENT_BYTES_MAX: Final = 16 << 20
-"""The size of the largest event that is fetched for decoding."""
+"""`kingbus binlog events --rows` does not download or decode events that are larger than this."""
 FORMAT_DESCRIPTION_BYTES_MAX: Final = 1 << 10
 
 BinlogReadFunction = Callable[[int, int], bytes]
@@ -19,8 +19,8 @@ BinlogReadFunction = Callable[[int, int], bytes]
 def decode_rows(
     events: Sequence[dict[str, Any]], read: BinlogReadFunction, *, gaps: Sequence[Sequence[int]]
 ) -> None:
-    """Add the decoded rows to each event under the key `rows`. The value is None for events other
-    than row events.
+    """Read each listed binlog event with `read`, decode its changed rows, and store them in the
+    event's dict under the key `rows`. The value is None for events other than row events.
     """
     from kingbus.rows.decoded_rows import RowDecoder
 
@@ -49,7 +49,8 @@ def _detect_checksum_and_flavor(read: BinlogReadFunction) -> tuple[bool, bool]:
 
     start = read(FIRST_EVENT_POSITION, FORMAT_DESCRIPTION_BYTES_MAX)
     if not start:
-        # The file is empty, so there is nothing to decode and any answer will do.
+        # The binlog file has no events to decode, so the returned checksum and MariaDB flags are
+        # arbitrary.
         return True, False
     header = EventHeader.decode(start)
     if header.type == EventType.FORMAT_DESCRIPTION:
@@ -63,8 +64,8 @@ def _detect_checksum_and_flavor(read: BinlogReadFunction) -> tuple[bool, bool]:
 
 
 class _BinlogReadBuffer:
-    """A read buffer that keeps the part of the file that was fetched last. That is enough, because
-    events are read in order.
+    """Caches the most recently downloaded block of a binlog file, so that reading consecutive small
+    events does not need one request per event.
     """
 
     def __init__(self, read: BinlogReadFunction) -> None:
@@ -85,7 +86,7 @@ class _BinlogReadBuffer:
 
 
 def show_rows(event: dict[str, Any]) -> None:
-    """Print the rows of an event."""
+    """Print the decoded rows of a binlog row event, one indented line per row."""
     for line in row_lines(event):
         print_stdout(f"    {line}")
 

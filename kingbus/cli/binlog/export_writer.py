@@ -1,9 +1,9 @@
-"""Writes binlog files to a directory, byte-identical to the source's.
+"""Writes the relay's binlog files to a directory for `kingbus binlog export`, byte-identical to the
+source server's files.
 
-This module chooses the files, and ensures that the files in the directory are correct. Each file is
-written under a temporary name and renamed when complete, and existing bytes are compared before an
-export is resumed. An existing file with different content is never replaced. This module must not
-depend on where the bytes come from, or on how progress is shown.
+Each file is written under a temporary name and renamed when complete. Before an interrupted export
+is resumed, the existing bytes are compared, and a file with different content is never replaced.
+This module must not depend on where the bytes come from, or on how progress is shown.
 """
 
 import json
@@ -19,14 +19,16 @@ from kingbus.durable_files import open_with_mode_0640, sync_directory
 from kingbus.errors import KingbusError
 
 EXPORT_READ_BYTES: Final = 4 << 20
-"""The size of one read, which is the most that the admin API returns per request."""
+"""How many bytes of a binlog file an export reads at a time. This is the most that the admin API
+returns per request.
+"""
 COMPARED_HEAD_BYTES: Final = 1 << 10
-"""The number of bytes compared at the start of an existing file. They cover the FORMAT_DESCRIPTION
-event, which has the file's creation time.
+"""Before an export continues an existing binlog file on disk, this many leading bytes are compared
+with the relay's copy. They cover the FORMAT_DESCRIPTION event, which has the file's creation time.
 """
 COMPARED_TAIL_BYTES: Final = 64 << 10
-"""The number of bytes compared at the end of an existing file, which is more than a crash can leave
-unwritten.
+"""Before an export continues an existing binlog file on disk, this many trailing bytes are compared
+with the relay's copy. That is more than a crash can leave unwritten.
 """
 
 
@@ -53,8 +55,8 @@ class ExportableFile:
 
 
 class BinlogExportSource(Protocol):
-    """The node or data directory from which files are exported. All methods may raise
-    KingbusError.
+    """The place from which `kingbus binlog export` reads binlog files: a running node, or the data
+    directory of a stopped node. All methods may raise KingbusError.
     """
 
     def files(self) -> list[ExportableFile]:
@@ -74,7 +76,9 @@ class BinlogExportSource(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExportResult:
-    """The result for one file. `outcome` is `written`, `continued` or `unchanged`."""
+    """The result of exporting one binlog file. `outcome` is `written` for a new file, `continued`
+    if an earlier export was extended, or `unchanged` if the file was already complete.
+    """
 
     name: str
     size: int
@@ -86,10 +90,10 @@ class ExportResult:
 def chosen(
     source: BinlogExportSource, *, first: str = "", last: str = "", gtids: GtidSet | None = None
 ) -> list[ExportableFile]:
-    """Return the files from `first` to `last` that contain a transaction of `gtids`; by default,
-    all files.
+    """Select the binlog files to export: the files from `first` to `last` (by default all files),
+    limited to those that contain a transaction of `gtids` if that is given.
 
-    Raises ExportError if a named file does not exist.
+    Raises ExportError if `first` or `last` does not exist, or if they are in the wrong order.
     """
     files = source.files()
     names = [file.name for file in files]
@@ -118,10 +122,11 @@ def chosen(
 def gaps_among(
     source: BinlogExportSource, files: Sequence[ExportableFile], gtids: GtidSet | None
 ) -> list[ExportableFile]:
-    """Return the binlog files before which transactions are missing with an operator's consent
-    (`accept-gap`), so that the export can warn about them.
+    """Return the binlog files that are preceded by missing transactions which an operator accepted
+    with `kingbus source accept-gap`, so that the export can warn about them.
 
-    A gap counts only if it lies between the chosen files or contains requested GTIDs.
+    Missing transactions count only if they lie between the exported `files`, or overlap the
+    requested `gtids`.
     """
     held = source.files()
     names = [file.name for file in held]
@@ -142,7 +147,7 @@ def export(
     *,
     progress: Callable[[str, int], object] = lambda _name, _bytes: None,
 ) -> Iterator[ExportResult]:
-    """Export the files one after another, and yield each file's result.
+    """Copy the binlog files into `directory` one after another, and yield each file's result.
 
     `progress` is called with the file's name and the number of bytes added. Raises ExportError and
     the errors of `source`; repeating the export resumes it.
@@ -196,8 +201,9 @@ class _FileExporter:
         )
 
     def _bytes_already_exported(self) -> int:
-        """Return the number of correct bytes that an earlier export has left. An incomplete file is
-        moved back to its `.partial` name.
+        """Return how many bytes of this binlog file an earlier export has already written
+        correctly, so that copying can resume there. If the binlog file has grown since, the
+        exported copy is renamed back to `NAME.partial`.
         """
         size = _file_size_if_exists(self._final)
         if size is not None:
@@ -219,8 +225,8 @@ class _FileExporter:
         return size
 
     def _matches_source_file(self, path: Path, size: int) -> bool:
-        """Return whether an existing file of this size has the same first and last bytes as the
-        source's file.
+        """Return whether the first `size` bytes of the relay's binlog file match the previously
+        exported file at `path`. Only the beginning and the end of that range are compared.
         """
         head, tail = min(COMPARED_HEAD_BYTES, size), min(COMPARED_TAIL_BYTES, size)
         with path.open("rb") as opened:
@@ -231,8 +237,8 @@ class _FileExporter:
         return True
 
     def _read(self, offset: int, size: int) -> bytes:
-        """Read `size` bytes of the source's file from an offset. Fewer bytes are returned only at
-        the file's end.
+        """Read `size` bytes of the binlog file being exported, starting at `offset`. Fewer bytes
+        are returned only at the file's end.
         """
         data = b""
         while len(data) < size:
@@ -244,8 +250,9 @@ class _FileExporter:
 
     def _write(self, present: int) -> None:
         with open(self._partial, "r+b" if present else "wb", opener=open_with_mode_0640) as opened:
-            # Tighten the permissions, in case an earlier version created the file. Some file
-            # systems do not support permissions.
+            # Restrict the exported file to mode 0640, because an older kingbus version may have
+            # created it with wider permissions. Ignore errors, because some file systems do not
+            # support permissions.
             with suppress(OSError):
                 os.fchmod(opened.fileno(), os.fstat(opened.fileno()).st_mode & 0o640)
             opened.truncate(present)
@@ -274,7 +281,9 @@ class _FileExporter:
             self._progress(self._file.name, len(data))
 
     def _update_open_marker(self) -> None:
-        """Create a marker file next to a file that may still grow."""
+        """Create the marker file `NAME.open` next to an exported binlog file that the source is
+        still writing, and remove the marker once the binlog file is closed.
+        """
         if self._file.closed:
             self._mark.unlink(missing_ok=True)
         else:

@@ -44,8 +44,9 @@ class RunningNodeBinlogFiles:
         ]
 
     def fetch_unstored_ranges(self, name: str) -> list[list[int]]:
-        """Return the [start, end] positions of the parts of a file that the node does not store.
-        Raises ExportError.
+        """Ask the node which byte ranges of a binlog file it does not store, for example because
+        the source skipped them, and return them as [start, end] positions. Raises ExportError if
+        the node no longer has the file.
         """
         for row in self._api.get_binlog_files(gtids=False, channel=self._channel):
             if row["name"] == name:
@@ -63,18 +64,19 @@ class RunningNodeBinlogFiles:
 
 
 async def _call_without_thread(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
-    """Call a blocking function directly instead of in a thread, because no other task could be
-    delayed.
+    """Call a blocking function directly instead of in a worker thread. That is safe when reading a
+    stopped node's data directory, because no other trio task is running.
     """
     return function(*args)
 
 
 class DataDirectoryBinlogFiles:
-    """The binlog files in the data directory of a stopped node. Use it as a context manager.
+    """A context manager that reads binlog files from the data directory of a stopped node.
 
-    The log is opened as at a node's start: the directory is locked, and unsynced bytes that a crash
-    left at the end are removed. A sealed (encrypted) log is opened with the cluster key in
-    `key_file`, or else with the directory's own key. Raises storage errors and SecretError.
+    The Raft log that holds the files is opened as at a node's start: the directory is locked, and
+    unsynced bytes left by a crash are removed. An encrypted log is decrypted with the cluster key
+    in `key_file`, or else with the key in the data directory. Raises storage errors and
+    SecretError.
     """
 
     def __init__(self, path: Path, key_file: Path | None = None, channel: str = "") -> None:
@@ -171,8 +173,8 @@ class DataDirectoryBinlogFiles:
 
 
 _READ_ONLY_SEGMENT_BYTES = 1 << 20
-"""The segment size for opening the log. It is small because nothing is appended, so the free space
-that a node's start requires is not needed.
+"""The segment file size with which a stopped node's Raft log is opened for reading. Nothing is
+appended, so a small size avoids requiring the free disk space that a running node needs.
 """
 
 

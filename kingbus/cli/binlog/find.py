@@ -111,8 +111,8 @@ def find(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Find transactions in the log and the archive by time, GTID, table, connection, statement or
-    size.
+    """Find transactions in the relay's binlog files and the archive by time, GTID, table,
+    connection, statement or size.
     """
     check_key_file(key_file, data_dir)
     texts = {"time": time, "from": since, "to": until}
@@ -175,8 +175,9 @@ def _search_node(
     limit: int,
     take: Callable[[Any], object],
 ) -> dict[str, Any]:
-    """Run the search on a node, passing each reply line to `take`, and return the last line. Raises
-    UsageError for invalid options.
+    """Search the binlog through a running node's admin API. Pass each streamed reply (a found
+    transaction or a progress update) to `take`, and return the final summary. Raises UsageError for
+    invalid search options.
     """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.procedures.mistakes.finding import search_binlog
@@ -197,8 +198,8 @@ def _search_directory(
     limit: int,
     take: Callable[[Mapping[str, Any]], None],
 ) -> tuple[bool, str]:
-    """Search a stopped node's data directory. Return whether the limit was reached, and a warning
-    or "".
+    """Search the binlog in a stopped node's data directory, passing results to `take`. Return
+    whether the search stopped at `limit` transactions, and a warning text or "".
     """
     import trio
 
@@ -239,7 +240,8 @@ def _print_transactions(transactions: list[dict[str, Any]]) -> None:
     )
     if not any(each.get("connection") for each in transactions):
         columns = {name: title for name, title in columns.items() if name != "connection"}
-    # Add the XA column only if a transaction needs it. Older nodes do not report the field.
+    # Show the XA column only if an XA transaction was found. Nodes of older kingbus versions do not
+    # send the `xa` field at all.
     if any(each.get("xa") for each in transactions):
         columns = {**columns, "xa": "XA"}
         columns["statement"] = columns.pop("statement")

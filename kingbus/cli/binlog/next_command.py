@@ -9,10 +9,12 @@ _ROW_CHANGE_KINDS: Final = frozenset({"insert", "update", "delete"})
 
 
 def suggestion(transactions: Sequence[Mapping[str, Any]], options: Mapping[str, object]) -> str:
-    """Return one line that suggests a read-only command for the last transaction found, or "".
+    """Return a hint with a follow-up command for the last transaction that `kingbus binlog find`
+    listed: a dry run of `kingbus recover undo`, or `kingbus recover plan`. Return "" if there is no
+    transaction with a GTID.
 
-    The `options` that are set are repeated in the command, so that it asks the same node and
-    channel.
+    The `options` that are set, such as --admin and --channel, are repeated in the suggested
+    command.
     """
     if not transactions or not transactions[-1]["gtid"]:
         return ""

@@ -38,7 +38,9 @@ def issue(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Issue a client certificate, for accounts that require one or instead of a password."""
+    """Issue a TLS client certificate, for an account that requires one or that logs in with it
+    instead of a password.
+    """
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -74,7 +76,7 @@ def issued(
     as_json: JsonOutputOption = False,
 ) -> None:
     """List the clients with valid certificates. Certificates marked as outdated become invalid at
-    the next rotation.
+    the next `kingbus ca rotate` or `kingbus key rotate`.
     """
     with create_admin_client(admin, token_file) as api:
         _print_certificates(
@@ -124,8 +126,8 @@ def _print_certificates(
     *,
     as_json: bool,
 ) -> None:
-    """Print the certificates whose field `state` is set: the valid ones for "expires", or the
-    revoked ones for "revoked".
+    """Print client certificates as a table or as JSON. With `state` "expires", print only the valid
+    certificates; with "revoked", print only the revoked certificates.
     """
     shown = [each for each in found if each[state]]
     show_json(shown) if as_json else show_table(shown, columns)

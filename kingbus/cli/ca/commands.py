@@ -1,4 +1,6 @@
-"""`kingbus ca ...`: the cluster's certificate authority."""
+"""Defines the `kingbus ca` subcommands, which show and rotate the cluster's built-in certificate
+authority.
+"""
 
 from pathlib import Path
 from typing import Annotated
@@ -37,7 +39,9 @@ def show(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Print the authority's certificate (PEM) and fingerprint, for --ca and other clients."""
+    """Print the cluster's CA certificate (PEM) and its fingerprint, for use with --ca or in other
+    TLS clients.
+    """
     if config is None:
         with create_admin_client(admin, token_file) as api:
             found = api.get_authority()
@@ -51,8 +55,9 @@ def show(
 
 
 def _authority_of_local_node(file: Path) -> AuthorityData:
-    """Derive the data of `GET /authority` from the local node's cluster key, without a request.
-    Raises SecretError.
+    """Compute the cluster's CA certificate and fingerprint from the cluster key of the node whose
+    configuration is in `file`, without contacting any node. Raises SecretError if the key cannot be
+    read.
     """
     from kingbus.security.authority_note import read_ca_generation_file
     from kingbus.security.secrets import ClusterSecret

@@ -1,1 +1,3 @@
-"""`kingbus cluster`: checks of all members at once."""
+"""Implements `kingbus cluster`: `scrub` compares the data of all nodes, and `upgrade-check` shows
+which nodes can be stopped safely.
+"""

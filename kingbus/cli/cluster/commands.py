@@ -1,4 +1,6 @@
-"""`kingbus cluster ...`: commands for all nodes at once."""
+"""Defines the `kingbus cluster` subcommands, and implements `kingbus cluster scrub`, which compares
+the Raft logs and the state of all nodes.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -37,8 +39,9 @@ _Reply = TypeVar("_Reply")
 _HTTP_GONE = 410
 STATE_COMPARISON_ATTEMPTS = 20
 COMPARED_INDEX_LEAD_MAX = 4096
-"""The nodes' states are compared at a future Raft log index, which is at most this many entries
-ahead. A loaded cluster applies this many entries in a second or two.
+"""`kingbus cluster scrub` compares the nodes' states at a Raft index that no node has passed yet.
+That index is at most this many entries in the future, which a busy cluster reaches in a second or
+two.
 """
 
 
@@ -67,7 +70,9 @@ class RaftIndexUnavailableError(ComparisonIncompleteError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Node:
-    """A member's name and API client. Only one thread may use the client at a time."""
+    """A cluster member's name and the client for its admin API. Only one thread may use the client
+    at a time.
+    """
 
     name: str
     api: "AdminClient"
@@ -79,7 +84,9 @@ def scrub(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Compare the logs and the relay state of all nodes, and show differences."""
+    """Check that all nodes have the same Raft log and the same binlog metadata, and show any
+    differences.
+    """
     with ExitStack() as stack:
         nodes = _connect_to_all_nodes(stack, admin, token_file)
         pool = stack.enter_context(ThreadPoolExecutor(len(nodes)))
@@ -169,8 +176,9 @@ def _compare_nodes(nodes: Sequence[Node], pool: ThreadPoolExecutor) -> dict[str,
 def _split_index_range_by_file(
     node: Node, first: int, through: int
 ) -> Iterator[tuple[str, int, int]]:
-    """Divide the log's index range by binlog file, and yield each file's name, first index and last
-    index.
+    """Split the Raft log indexes from `first` to `through` into one range per binlog file, and
+    yield (file name, first index, last index), so that differences between nodes can be reported by
+    file.
     """
     held = node.api.get_binlog_files(gtids=False)
     files = [file for file in held if file["first_index"] <= through]
@@ -184,10 +192,11 @@ def _split_index_range_by_file(
 def _compare_log_range(
     all_nodes: _AllNodes, begin: int, end: int, update: ProgressBarUpdate
 ) -> tuple[int, list[str]]:
-    """Compare the nodes' log entries from `begin` to `end`, skipping entries that a node has purged
-    in the meantime.
+    """Compare the hashes of all nodes' Raft log entries from index `begin` to `end`, skipping
+    entries that a node has purged in the meantime.
 
-    Returns the first index compared, and a message for each difference that names the node.
+    Return the first index that was compared, and a message for each node that differs or is
+    damaged.
     """
     wrong: dict[str, None] = {}
     at = begin
@@ -233,10 +242,11 @@ def _find_differing_nodes(values: dict[str, str]) -> list[str]:
 
 
 def _compare_state(all_nodes: _AllNodes) -> tuple[str, list[str]]:
-    """Compare the relay state of all nodes at one log index, and return a summary and the
-    differences.
+    """Compare the hashes of all nodes' replicated state (such as binlog files and GTID sets) at the
+    same Raft index. Return a summary and a list of the differences.
 
-    Under load the index is chosen ahead of the nodes, so that none has passed it yet.
+    While the cluster is receiving writes, a future index is chosen, so that no node has already
+    passed it.
     """
     lead = 0
     for _ in range(STATE_COMPARISON_ATTEMPTS):

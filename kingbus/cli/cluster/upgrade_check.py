@@ -41,10 +41,9 @@ _STOP_ORDER_BY_ROLE = {"learner": 0, "voter": 1, "leader": 2}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberUpgradeState:
-    """The observed state of a member. `applied_index` is its applied index, or None if it does not
-    answer.
-
-    `is_lagging` means that the member takes too long to catch up.
+    """The state of one cluster member as `kingbus cluster upgrade-check` sees it. `applied_index`
+    is the last Raft index that the member has applied, or None if the member does not answer.
+    `is_lagging` means that the member takes too long to catch up with the others.
     """
 
     name: str
@@ -100,15 +99,17 @@ def upgrade_check(
 def _fetch_member_states(
     admin: str, token_file: "Path | None"
 ) -> tuple[list[MemberUpgradeState], list[str]]:
-    """Return the members' states and any warnings about the upgrade.
+    """Fetch each cluster member's role, version and applied Raft index, and return them with any
+    warnings about a rolling upgrade.
 
-    The data comes from the node at `admin`. A member whose applied index that node does not report
-    is asked directly.
+    The data comes from the node at `admin`. If that node does not report a member's applied index,
+    the member is asked directly.
     """
     with create_admin_client(admin, token_file) as api:
         known = api.get_cluster()
         statuses: dict[str, MemberStatusData] = {}
-        # Ignore a failure, because a node of version 0.1.0 lacks this API route.
+        # Ignore a failure, because nodes of kingbus 0.1.0 do not have the cluster status request;
+        # the members are then asked individually.
         with suppress(KingbusError):
             statuses = {each["Id"]: each for each in api.get_cluster_status()["members"]}
     found = []
@@ -135,17 +136,20 @@ def _fetch_member_states(
 
 
 def _find_source_login_refusal(admin: str, token_file: "Path | None") -> tuple[str, str] | None:
-    """Return the reason and the advice if a new leader could not log in to a source that the
-    current leader is connected to; otherwise None.
+    """Check whether replication would resume after stopping the Raft leader. If the source would
+    refuse a new login, for example because its password has changed, return (problem, advice);
+    otherwise return None.
     """
     with create_admin_client(admin, token_file) as api:
         channels = [""]
-        # Ignore a failure, because a node of version 0.1.0 lacks this API route.
+        # Ignore a failure, because nodes of kingbus 0.1.0 cannot list replication channels; only
+        # the default channel is checked then.
         with suppress(KingbusError):
             channels += [each["name"] for each in api.get_channels() if each["name"]]
         for channel in channels:
-            # Skip a channel without a source or a cluster without a leader. The member table
-            # already shows a missing leader.
+            # Skip the check of the source login if the status request fails, as it does when the
+            # channel has no source or the cluster has no leader. A missing leader is reported
+            # elsewhere in the output.
             with suppress(KingbusError):
                 if refusal := find_refused_login_problem(
                     api.get_binlog_syncer_status(channel=channel)
@@ -184,7 +188,9 @@ def _mixed_auth_warnings(
 def _fetch_applied_index(
     member: ClusterMemberData, token_file: "Path | None", *, via: str
 ) -> int | None:
-    """Ask a member directly for its applied index; return None if it cannot be reached."""
+    """Ask a cluster member's own admin API for the last Raft index that it has applied. Return None
+    if the member cannot be reached.
+    """
     for url in member["adminURLs"][:1]:
         with suppress(KingbusError), create_admin_client(url, token_file, via=via) as api:
             status = api.get_status()
@@ -195,8 +201,8 @@ def _fetch_applied_index(
 def compared(
     before: Sequence[MemberUpgradeState], now: Sequence[MemberUpgradeState]
 ) -> list[MemberUpgradeState]:
-    """Compare two samples of the cluster members, and mark as late each member that has still not
-    reached the highest Raft index of the first sample.
+    """Return the members in the second sample `now`, with `is_lagging` set for each member that has
+    still not applied the highest Raft index of the earlier sample `before`.
     """
     newest = max((each.applied_index or 0 for each in before), default=0)
     return [
@@ -208,8 +214,9 @@ def compared(
 def rows_of(
     members: Sequence[MemberUpgradeState], *, can_reconnect: bool = True
 ) -> list[dict[str, Any]]:
-    """Build one table row per member, in the order in which to stop them, each with the reason if
-    the member cannot be stopped now.
+    """Build the table of `kingbus cluster upgrade-check`: one row per member, in the recommended
+    stopping order (learners, voters, leader). A member that cannot be stopped now, for example
+    because the cluster would lose its quorum, gets a reason.
     """
     newest = max((each.applied_index or 0 for each in members), default=0)
     behind = {
@@ -268,7 +275,9 @@ def _stop_now_text(row: Mapping[str, Any]) -> str:
 
 
 def verdict_of(rows: Sequence[Mapping[str, Any]]) -> str:
-    """Summarize in one sentence which members can be stopped now."""
+    """Return the headline of `kingbus cluster upgrade-check`: one sentence that says which members
+    can be stopped now without stopping the cluster.
+    """
     able = [
         row["name"] if row["behind"] is not None else f"{row['name']} (which does not answer)"
         for row in rows

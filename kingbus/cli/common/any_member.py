@@ -18,8 +18,8 @@ MEMBER_REQUEST_SECONDS_MAX = 3.0
 
 
 class ClusterConnection:
-    """A connection to the cluster that can switch members. `api` is the current member's client,
-    and the alternatives come from its member list.
+    """An admin API connection that can switch to another cluster member when the current member
+    stops answering. `api` is the client for the current member.
     """
 
     def __init__(self, stack: ExitStack, admin: str, token_file: Path | None) -> None:
@@ -34,8 +34,8 @@ class ClusterConnection:
         self._announcer = identify_announcing_cluster(self.api, self._members)
 
     def switch_member(self) -> bool:
-        """Switch to a member that answers, preferably one that has caught up. Return False if no
-        member answers.
+        """Point `api` at a cluster member that answers, preferring a member that has caught up with
+        the Raft leader. Return False if no member answers.
         """
         found = [each for each in map(self._probe_member, self._members) if each is not None]
         if not found:
@@ -65,11 +65,11 @@ class ClusterConnection:
         )
 
     def _probe_member(self, member: ClusterMemberData) -> tuple[str, bool] | None:
-        """Return a member's URL and whether the member has caught up with a leader; None if the
-        member does not answer at that URL.
+        """Test whether a cluster member answers. Return its admin URL and whether the member has
+        caught up with the Raft leader, or None if it does not answer.
 
-        The member id is checked because, from this machine, a URL such as the default one may lead
-        to a node of another cluster.
+        The member id in the reply is verified, because a URL such as `http://127.0.0.1:9595` may
+        lead to a node of another cluster from this machine.
         """
         from kingbus.cli.common.member_client import is_catching_up
 
@@ -83,7 +83,9 @@ class ClusterConnection:
 
 
 class LazyClusterConnection:
-    """An `ClusterConnection` that reads credentials and connects only when it is first used."""
+    """A `ClusterConnection` that reads credentials and connects to the admin API only on first use,
+    for commands that may not need the cluster at all.
+    """
 
     def __init__(self, stack: ExitStack, admin: str, token_file: Path | None) -> None:
         self._member = cache(lambda: ClusterConnection(stack, admin, token_file))

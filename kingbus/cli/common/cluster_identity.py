@@ -1,7 +1,8 @@
-"""Identifies a node's cluster before any credentials are sent.
+"""Finds out which cluster a node belongs to before the CLI sends it any credentials.
 
-Cluster and member ids cannot serve for that. They are derived from the configuration, so all
-clusters created from one manifest share them, as well as their admin URLs.
+This uses a random identity that each cluster generates. Cluster ids and member ids are not unique
+enough: they are derived from the configuration, so clusters created from the same configuration
+share them.
 """
 
 from collections.abc import Sequence
@@ -17,19 +18,20 @@ IDENTITY_REQUEST_SECONDS_MAX = 3.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterIdentity:
-    """A cluster's random identity (`drawn`) and the fingerprint of its certificate authority. Each
-    is empty if unknown.
+    """The values that tell one kingbus cluster from another: a random id that the cluster generated
+    (`drawn`), and the fingerprint of its certificate authority. Each is empty if unknown.
     """
 
     drawn: str = ""
     fingerprint: str = ""
 
     def matches(self, other: "ClusterIdentity") -> bool | None:
-        """Return whether both identities belong to the same cluster; None if that cannot be
+        """Return whether both identities belong to the same cluster, or None if that cannot be
         determined.
 
-        Earlier versions report only the fingerprint. A different fingerprint proves nothing,
-        because the cluster's key may have changed.
+        Older kingbus versions report no random cluster id, only the CA fingerprint. Equal
+        fingerprints prove a match, but different fingerprints prove nothing, because the CA changes
+        when the cluster key is rotated.
         """
         if self.drawn and other.drawn:
             return self.drawn == other.drawn
@@ -39,7 +41,8 @@ class ClusterIdentity:
 def fetch_cluster_identity(
     api: "AdminClient", *, seconds: float = IDENTITY_REQUEST_SECONDS_MAX
 ) -> ClusterIdentity:
-    """Fetch the node's identity, without credentials.
+    """Ask a node, without sending credentials, for its cluster's random id and CA fingerprint. An
+    HTTP error gives an empty identity.
 
     Raises AdminApiError only if the node does not answer.
     """
@@ -60,11 +63,11 @@ def fetch_cluster_identity(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExpectedCluster:
-    """The cluster from whose member list an admin URL was taken. The node at that URL must prove
-    that it belongs to this cluster.
+    """The cluster that a node must prove it belongs to before the CLI sends it credentials. This is
+    used when the node's admin URL came from another node's member list.
 
-    `all_members_report_identity` says whether every member reports a cluster identity. It is False
-    while a member runs version 0.1.0, which reports none but must stay reachable for its upgrade.
+    `all_members_report_identity` is False while any member runs kingbus 0.1.0, which cannot give
+    that proof but must stay reachable for its upgrade.
     """
 
     identity: ClusterIdentity
@@ -74,7 +77,9 @@ class ExpectedCluster:
 def identify_announcing_cluster(
     api: "AdminClient", members: "Sequence[ClusterMemberData]"
 ) -> ExpectedCluster:
-    """Describe the cluster of the node that returned this member list. Raises AdminApiError."""
+    """Fetch the cluster identity of the node behind `api`, so that the other nodes in its member
+    list can be verified before they are sent credentials. Raises AdminApiError.
+    """
     versions = [each.get("version") or "" for each in members]
     has_oldest = any(each.startswith("0.1.") for each in versions)
     return ExpectedCluster(

@@ -119,7 +119,9 @@ def _uses_stored_login(admin: str, token_file: Path | None, login: logins.Login)
 
 
 def _identify_cluster_at(admin: str, token_file: Path | None) -> ExpectedCluster:
-    """Identify the cluster that commands for this admin URL reach. Raises AdminApiError."""
+    """Ask the node at this admin URL for its cluster's identity, against which other members are
+    verified before they are sent credentials. Raises AdminApiError.
+    """
     with create_admin_client(admin, token_file) as api:
         return identify_announcing_cluster(api, api.get_cluster())
 
@@ -128,7 +130,8 @@ def is_http_url(text: str) -> bool:
     """Return whether a text has the form `http://HOST:PORT` or `https://HOST:PORT`."""
     try:
         parts = urlsplit(text)
-        # An @ after the host means that the URL has a password containing /, ? or #.
+        # Reject a URL with an @ after the parsed host. Such a URL contains a password with /, ? or
+        # #, which made `urlsplit` end the host too early.
         if "@" in parts.path + parts.query + parts.fragment:
             return False
         return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0

@@ -1,7 +1,8 @@
-"""Converts the API's status of a source, a listener or an archive into labelled values for
-`show_fields`.
+"""Converts the admin API's status of the source, the replica listener and the archive into
+label/value pairs that the CLI prints.
 
-Fields that do not apply are left out; `--json` prints every field. Older nodes send fewer fields.
+Fields that do not apply are left out, while `--json` prints every field. Nodes of older kingbus
+versions send fewer fields.
 """
 
 from collections.abc import Mapping
@@ -29,8 +30,8 @@ _SUMMARY_FIELD_LABELS: Final = {
 
 
 def source_fields(source: ApiStatusData) -> dict[str, object]:
-    """Return the labelled fields that describe a source, from the data of
-    `/binlog/syncer/status`.
+    """Convert the admin API's reply from `/binlog/syncer/status` into the label/value pairs that
+    `kingbus source status` prints.
     """
     address = source.get("current_addr") or source.get("mysql_addr")
     retired = [each["mysql_addr"] or each["server_uuid"] for each in source.get("retired", ())]
@@ -81,8 +82,8 @@ def describe_source_encryption(source: ApiStatusData) -> str:
 
 
 def listener_fields(listener: ApiStatusData) -> dict[str, object]:
-    """Return the labelled fields that describe a listener, from the data of
-    `/binlog/server/status`.
+    """Convert the admin API's reply from `/binlog/server/status` into the label/value pairs that
+    `kingbus server status` prints.
     """
     fields = {
         "State": listener["status"],
@@ -94,7 +95,9 @@ def listener_fields(listener: ApiStatusData) -> dict[str, object]:
 
 
 def archive_fields(archive: ApiStatusData) -> dict[str, object]:
-    """Return the labelled fields that describe an archive, from the data of `/archive`."""
+    """Convert the admin API's reply from `/archive` into the label/value pairs that `kingbus
+    archive status` prints.
+    """
     missing = archive.get("files_missing")
     fields = {
         "Location": archive["target"],
@@ -118,7 +121,9 @@ def archive_fields(archive: ApiStatusData) -> dict[str, object]:
 
 
 def summary_fields(summary: ApiStatusData) -> dict[str, object]:
-    """Return the labelled fields for the summary of `storage recover` or `storage restore`."""
+    """Convert the result of `kingbus storage recover` or `kingbus storage restore` into label/value
+    pairs for printing, by replacing its JSON keys with readable labels.
+    """
     return {
         _SUMMARY_FIELD_LABELS.get(key, key.replace("_", " ").capitalize()): value
         for key, value in summary.items()

@@ -1,7 +1,7 @@
-"""Lays out `--help`, grouping commands by purpose and listing the everyday options first.
+"""Formats `--help`, grouping subcommands by purpose and listing the most common options first.
 
-A command or option that this module does not name is listed last, so that a new one is never
-hidden.
+Subcommands and options that are missing from this module's tables are still shown, after the listed
+ones.
 """
 
 import shutil
@@ -66,7 +66,9 @@ COMMANDS_BY_HELP_HEADING: Final = {
     },
     "key": {"Renew the key": "rotate"},
 }
-"""For each group of commands, the headings of its help with the commands under each."""
+"""The layout of `--help` for each command group ("" is `kingbus` itself): a mapping from each
+heading to the space-separated subcommands listed under that heading.
+"""
 OTHER_COMMANDS_HEADING: Final = "Other commands"
 
 _RECOVERY_END_OPTIONS: Final = "--before --after --until --without --only"
@@ -123,8 +125,8 @@ def _write_sections(command: Any, path: str, context: Any, formatter: Any) -> No
         if (record := parameter.get_help_record(context)) is not None
     }
     arguments = _take_rows(options, [name for name in options if not name.startswith("-")])
-    # In a command without --admin, --token-file configures the node that the command runs, so it is
-    # not a connection option.
+    # List --token-file and similar options under the heading for reaching the cluster only if the
+    # command has --admin. In `kingbus run`, for example, --token-file configures the node itself.
     connection = _take_rows(options, list(_CONNECTION_OPTION_NAMES)) if "--admin" in options else {}
     everyday = _take_rows(options, COMMON_OPTIONS_BY_COMMAND.get(path, "").split())
     column_max = min(_OPTION_COLUMN_MAX, formatter.width * 2 // 5)
@@ -144,11 +146,11 @@ def _write_sections(command: Any, path: str, context: Any, formatter: Any) -> No
 def _write_commands(
     subcommands: Mapping[str, Any], purposes: Mapping[str, str], formatter: Any
 ) -> None:
-    """Write each command under its purpose, with the whole first paragraph of its help.
+    """Write the "Commands:" section of `--help`: each subcommand under its heading from `purposes`,
+    with the first paragraph of its help.
 
-    Programs find the commands by reading on from "Commands:" and taking each word that is indented
-    by two spaces. This section therefore comes last, and the purposes are indented by only one
-    space.
+    Scripts find the subcommands by taking each word after "Commands:" that is indented by two
+    spaces. This section must therefore come last, and its headings are indented by only one space.
     """
     rows = {
         name: (name, " ".join((subcommand.help or "").partition("\n\n")[0].split()))
@@ -176,5 +178,7 @@ def _write_commands(
 
 
 def _take_rows(rows: _HelpRowsByName, names: list[str]) -> _HelpRowsByName:
-    """Remove the rows with these names, and return them in that order."""
+    """Remove the `--help` rows of the named options or subcommands from `rows`, and return them in
+    the order of `names`. Unknown names are ignored.
+    """
     return {name: rows.pop(name) for name in names if name in rows}

@@ -27,11 +27,11 @@ LOGINS_PATH_ENV_VARIABLE = "KINGBUS_LOGINS"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Login:
-    """The stored login to one cluster. `urls` are its members' admin URLs, starting with the URL
-    that the user gave.
+    """The data that `kingbus login` stores for one cluster. `urls` are the members' admin URLs,
+    starting with the URL that the user gave.
 
-    `is_own` means that the trusted CA is the cluster's own, which signs for no other server.
-    `identity` distinguishes the cluster's members from another cluster's node at the same address.
+    `is_own` means that the trusted CA is the cluster's built-in CA, which signs certificates for no
+    other servers. `identity` is used to detect a node of another cluster at one of the URLs.
     """
 
     urls: tuple[str, ...]
@@ -50,10 +50,12 @@ class Login:
         return cls(**{**data, "urls": tuple(map(str, data["urls"]))})
 
     def fallback_urls(self, url: str) -> tuple[str, ...]:
-        """Return the URLs of the members that can be used instead of the member at `url`.
+        """Return the admin URLs of the other cluster members that the CLI can try if the member at
+        `url` is down.
 
-        They must have the same scheme, so that credentials stay encrypted. Loopback URLs are
-        excluded if `url` is remote, because they would not reach that member.
+        Only URLs with the same scheme qualify, so that credentials meant for https are never sent
+        over http. If `url` is remote, loopback URLs are excluded, because they would lead to this
+        machine.
         """
         scheme = urlsplit(url).scheme
         return tuple(
@@ -65,10 +67,10 @@ class Login:
         )
 
     def with_members(self, members: "Sequence[MemberData]") -> Self:
-        """Return a copy of the login with the URLs of these members.
+        """Return a copy of this stored login with the admin URLs of the cluster's current members.
 
-        The URL that the user gave stays first even if its member was removed, because commands
-        about one node refer to that URL.
+        The URL that the user gave to `kingbus login` stays first even if its member was removed,
+        because commands that act on a single node use that URL by default.
         """
         urls = [self.urls[0], *(url for each in members for url in each["adminURLs"])]
         return replace(self, urls=tuple(dict.fromkeys(urls)))
@@ -81,20 +83,21 @@ def _is_loopback_url(url: str) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Logins:
-    """All logins, the latest first."""
+    """All cluster logins that `kingbus login` has stored for this user, the most recent first."""
 
     all: tuple[Login, ...] = ()
 
     def find_by_url(self, url: str, *, counts_authority: bool = True) -> Login | None:
-        """Return the stored login for an admin URL; None if there is none.
+        """Return the stored `kingbus login` data for an admin URL, or None.
 
-        A member that joined after the login is not among the stored URLs. The latest login is used
-        for such an https URL if that login trusts only the cluster's own CA, because TLS then
-        proves membership before anything is sent. This does not work with another CA.
+        A member that joined after the login has an unknown URL. For an unknown https URL, the most
+        recent login is returned if that login trusts only the cluster's built-in CA, because the
+        TLS handshake then proves membership before credentials are sent. Pass
+        `counts_authority=False` to disable this, as when --ca names another CA.
         """
         url = url.rstrip("/")
-        # Prefer the login made with exactly this URL, because two clusters may both announce the
-        # same loopback URL.
+        # Prefer the stored login for which the user typed exactly this URL, because the member
+        # lists of two clusters may contain the same loopback URL.
         for login in sorted(self.all, key=lambda each: each.urls[0] != url):
             if url in login.urls:
                 return login
@@ -105,10 +108,9 @@ class Logins:
         return None
 
     def with_login(self, login: Login) -> "Logins":
-        """Return the logins with this login added first, replacing any login that shares a URL with
-        it.
-
-        The login of a different cluster is kept if its members merely announce the same URLs.
+        """Return a copy of the stored logins with `login` added as the most recent. An older login
+        that shares an admin URL is dropped, unless it is known to be for a different cluster and
+        was made with a different URL.
         """
         others = (
             each
@@ -166,8 +168,8 @@ def load() -> Logins:
 
 
 def update_stored_login(before: Login, after: Login) -> None:
-    """Replace a stored login, unless it has changed since it was read. A read-only logins file is
-    silently left unchanged.
+    """Replace the login `before` by `after` in the logins file. Do nothing if another process has
+    changed that login in the meantime, or if the file cannot be written.
     """
     with suppress(UsageError):
         known = load().all
@@ -178,8 +180,8 @@ def update_stored_login(before: Login, after: Login) -> None:
 
 
 def add_member_url_to_login(via: str, url: str) -> None:
-    """Add the URL of a node that joins through `via` to that cluster's stored login, if there is
-    one.
+    """During `kingbus join`, add the new node's admin URL `url` to the stored login that contains
+    the existing member's URL `via`. Do nothing if there is no such login.
     """
     with suppress(UsageError):
         for login in load().all:
@@ -192,8 +194,8 @@ def write_logins_file(logins: Logins) -> Path:
     file = logins_file_path()
     temporary = file.with_name(f"{file.name}.{os.getpid()}")
     entries = [asdict(each) for each in logins.all]
-    # Identities are stored under a separate key, because earlier versions refuse a login with an
-    # unknown field.
+    # Store the cluster identities under a separate top-level JSON key, because older kingbus
+    # versions reject a login object that has an unknown field.
     ids = {each["urls"][0]: each.pop("identity") for each in entries}
     text = json.dumps({"logins": entries} | ({"identities": ids} if ids else {}), indent=2)
     try:

@@ -1,9 +1,9 @@
-"""The API client for a stored login. It chooses a member that can answer, and keeps the login's
-member list up to date.
+"""The admin API client that the CLI uses after `kingbus login`. It picks a cluster member that
+answers, and keeps the stored member URLs up to date.
 
-Each node is first asked for its cluster's identity, without the token. A node that hangs therefore
-costs only a short wait, and never receives a change whose outcome would then be unknown. A node of
-another cluster receives neither the change nor the credentials.
+Each node is first asked, without credentials, which cluster it belongs to. A hanging node therefore
+costs only a short wait, and never receives a modifying request whose outcome would be unknown. A
+node of another cluster receives neither the request nor the credentials.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,8 +31,8 @@ _Reply = TypeVar("_Reply")
 
 
 def is_catching_up(api: AdminClient, *, seconds: float) -> bool:
-    """Return whether the node reports that it is still catching up. Raises AdminApiError if it does
-    not answer.
+    """Return whether the node's `/ready` endpoint reports that the node is still catching up with
+    the Raft leader. Raises AdminApiError if the node does not answer.
     """
     try:
         api.ask_without_token("/ready", seconds=seconds)
@@ -98,7 +98,8 @@ class MemberClient(AdminClient):
         self, path: str, take: Callable[[Any], object], *, seconds: float = REPLY_SECONDS_MAX
     ) -> Any:
         ask_lines = super().ask_lines
-        # The request is not repeatable, because some lines may already have been printed.
+        # Do not retry this streaming request on another member once it was sent, because part of
+        # the reply may already have been printed.
         return self._send_to_any_member(
             lambda: ask_lines(path, take, seconds=seconds), is_repeatable=False
         )
@@ -127,16 +128,19 @@ class MemberClient(AdminClient):
                     # verified.
                     isinstance(error, UntrustedError)
                     or not error.was_sent
-                    # A request that is too slow on one member would be too slow on all.
+                    # Do not retry on another cluster member after a timeout, because the request
+                    # would be just as slow there.
                     or (is_repeatable and not error.is_slow)
                 )
                 if not (may_repeat and tries_left):
                     raise
 
     def _switch_to_answering_member(self) -> None:
-        """Switch to the first member that answers, trying the current member first.
+        """Point this client at the first cluster member that answers, trying the current member
+        first.
 
-        A member that is catching up is used only as a last resort.
+        A member that is still catching up with the Raft leader is used only if no other member
+        answers.
         """
         before, failures, behind = self.url, [], []
         untrusted = None
@@ -149,13 +153,15 @@ class MemberClient(AdminClient):
                 failures.append(f"{url} is catching up")
             except AdminApiError as error:
                 if url == self._first and isinstance(error, UntrustedError):
-                    # Remember the error but try the other members, because a replaced member lacks
-                    # the cluster's certificate at first.
+                    # Remember this TLS verification error, but try the other members. A freshly
+                    # replaced member does not have a certificate from the cluster's CA yet.
                     untrusted = error
                 elif (
                     url == self._first and not error.status and not isinstance(error, NoReplyError)
                 ):
-                    raise  # Give up, because the options or the login are wrong for every member.
+                    # Do not try other members: the error comes from the command's options or the
+                    # stored login, so every member would fail in the same way.
+                    raise
                 failures.append(str(error))
         else:
             self._identity = None
@@ -171,10 +177,11 @@ class MemberClient(AdminClient):
         self._is_greeted = True
 
     def _verify_node(self, seconds: float) -> bool:
-        """Verify the node's cluster and update the stored member list from the node. Return False
-        if the node is catching up.
+        """Check that the current node belongs to the cluster that the user logged in to, and
+        refresh the stored member URLs from that node. Return False if the node is still catching up
+        with the Raft leader.
 
-        Raises AdminApiError unless a member of the login's cluster answers.
+        Raises AdminApiError if the node does not answer or may belong to another cluster.
         """
         found = fetch_cluster_identity(self, seconds=seconds)
         is_member = self._login.identity.matches(found)
@@ -200,8 +207,9 @@ class MemberClient(AdminClient):
         try:
             self._update_stored_login(super().ask("GET", _MEMBER_LIST_PATH, seconds=seconds))
         except AdminApiError as error:
-            # Ignore the error if the node is up and only refuses the account, or is the only
-            # choice. The command's own request will report any problem.
+            # Refreshing the stored member URLs is optional. Ignore an HTTP error if the node merely
+            # refuses this account, or if there is no other member to try; the command's own request
+            # will then report the problem.
             if not error.status or (len(self._urls) > 1 and error.status not in {401, 403, 429}):
                 raise
         return True

@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 
 
 def _adapt_parser_for_typer(parse: Callable[[object], int]) -> Callable[[object], int]:
-    """Adapt a parser of the configuration file or the API to typer's `parser`."""
+    """Wrap an integer parser for use as a typer option's `parser`, converting its ValueError into
+    `typer.BadParameter`.
+    """
 
     # typer shows this function's name as the option's value type in --help.
     def number(value: object) -> int:
@@ -58,8 +60,9 @@ def password(file: Path | None, variable: str, option: str = "--password-file") 
 
 
 def reject_password_in_user_name(option: str, name: str, given: str | None) -> None:
-    """Raise UsageError if a user name has the form NAME:PASSWORD. `given` is the password that was
-    supplied separately.
+    """Raise UsageError if the user name given for `option` has the form NAME:PASSWORD, so that a
+    password does not end up in messages. `given` is the password that was supplied separately, if
+    any.
     """
     if name_contains_password(name, given):
         raise UsageError(f"{option} {PASSWORD_IN_NAME_MESSAGE}")
@@ -98,7 +101,9 @@ def parse_duration_option(option: str, text: str) -> float:
 
 
 def check_key_file(key_file: Path | None, data_dir: Path | None) -> None:
-    """Refuse a cluster key file that is given without a data directory."""
+    """Raise UsageError if --cluster-key-file is given without --data-dir. The key is needed only to
+    read a stopped node's encrypted data.
+    """
     if key_file is not None and data_dir is None:
         raise UsageError("--cluster-key-file is for --data-dir: a running node has its key")
 

@@ -15,16 +15,17 @@ TOKEN_FILE_ENV_VARIABLE = "KINGBUS_TOKEN_FILE"
 
 
 class StoredLoginUrl(str):
-    """An admin URL taken from the stored login instead of --admin, so that another member of that
-    login may be used in its place.
+    """Marks an admin URL that came from `kingbus login` instead of --admin. If the node at such a
+    URL is down, the CLI may use another member of the same cluster.
     """
 
     __slots__ = ()
 
 
 def is_explicit_admin_url(admin: str) -> bool:
-    """Return whether the user chose this admin URL explicitly, so that a suggested command must
-    repeat it as --admin.
+    """Return whether the user chose this admin URL explicitly, as opposed to the default URL or the
+    URL stored by `kingbus login`. Follow-up commands that the CLI suggests must then include
+    --admin too.
     """
     return admin != DEFAULT_ADMIN_URL and not isinstance(admin, StoredLoginUrl)
 
@@ -48,7 +49,8 @@ def _default_url_if_login_readable(
     try:
         return _default_to_login_url(context, parameter, value)
     except UsageError:
-        # Keep the default URL. The error is raised again if the command connects to the relay.
+        # The file of stored logins is unreadable. Keep the default admin URL for now; the error is
+        # raised again only if the command really connects to the cluster.
         return value
 
 
@@ -57,8 +59,8 @@ _admin = partial(
 )
 AdminUrlOption = Annotated[str, _admin(callback=_default_to_login_url)]
 LazyAdminUrlOption = Annotated[str, _admin(callback=_default_url_if_login_readable)]
-"""The --admin option for a command that also works without the relay. An unreadable logins file
-fails only when the relay is used.
+"""The --admin option for commands that can also work without contacting the cluster. An unreadable
+file of stored logins causes an error only when the command does connect.
 """
 TokenFile = Annotated[
     Path | None,

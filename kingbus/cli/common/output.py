@@ -20,8 +20,8 @@ def print_stderr(text: str) -> None:
 
 
 def report_change(text: str, *, as_json: bool = False) -> None:
-    """Report a command's change on stderr, for commands whose stdout carries a table or a secret.
-    Print nothing with --json.
+    """Print a confirmation such as "added channel x" to stderr, so that it does not mix with a
+    table or secret on stdout. Print nothing with --json.
     """
     if not as_json:
         sys.stdout.flush()

@@ -1,5 +1,5 @@
-"""Defines the options that select transactions, and formats a summary of the selected
-transactions.
+"""Defines the options (--from, --to, --table, --connection) with which commands such as `kingbus
+recover undo` select transactions, and formats a summary of the selection.
 """
 
 import sys
@@ -57,8 +57,9 @@ def conditions(
     *,
     prefix: str = "--",
 ) -> dict[str, str]:
-    """Validate the selection options and convert them to search conditions, for a command that acts
-    on the transactions found.
+    """Validate the --from, --to, --table and --connection options, and return the given options as
+    conditions for a binlog search, with times in UTC. `prefix` is prepended to option names in
+    error messages. Raises UsageError.
     """
     given = {"from": since, "to": until, "table": table, "connection": connection}
     texts = {name: str(value) for name, value in given.items() if value is not None}
@@ -67,8 +68,8 @@ def conditions(
     from kingbus.search.question import SearchOptionError, SearchRequest
 
     for name, text in texts.items():
-        # Refuse an empty value, as from an unset shell variable, because ignoring the condition
-        # would select more transactions.
+        # Refuse an empty option value, which may come from an unset shell variable. Ignoring that
+        # filter would select more transactions than the user intended.
         if not text.strip():
             raise UsageError(f"{prefix}{name} is empty")
         if name in {"from", "to"}:
@@ -105,7 +106,9 @@ def parse_gtid_arguments(texts: Sequence[str], option: str) -> "GtidSet":
 
 
 def format_selection_summary(summary: SelectionSummary) -> Iterator[str]:
-    """Yield the lines that summarize the selected transactions; no lines if none was selected."""
+    """Yield the lines that summarize the transactions selected for an undo or a recovery: their
+    count, commit times, connections, tables and rows. Yield nothing if no transaction was selected.
+    """
     if not summary.transactions:
         return
     connections = [

@@ -1,7 +1,7 @@
-"""Defines the TLS options of every command that logs in to database servers with the operator's
-user.
+"""Defines --target-tls and --target-tls-ca, which configure TLS for all commands that log in
+directly to MySQL servers.
 
-The options are added after the commands are built, so that no such command can lack them.
+The options are added to these commands automatically, so that none of them can lack the options.
 """
 
 from dataclasses import dataclass
@@ -56,11 +56,15 @@ def _options(
         ),
     ] = None,
 ) -> None:
-    """Declare the options for `add_target_tls_options` to copy. This command is never called."""
+    """Declare --target-tls and --target-tls-ca on a dummy typer command, from which they are copied
+    to the real commands. This function is never called.
+    """
 
 
 def add_target_tls_options(command: Any) -> Any:
-    """Add the options to every subcommand that takes --target-password-file."""
+    """Add --target-tls and --target-tls-ca to every subcommand that logs in to MySQL servers, which
+    is recognized by its --target-password-file option.
+    """
     template = typer.main.get_command(_option_template_app)
     options = [each for each in template.params if hasattr(_current_tls_options, each.name or "")]
     for each in all_commands(command):

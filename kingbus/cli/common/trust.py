@@ -1,7 +1,8 @@
-"""Defines and evaluates --ca, --cert and --key, the https options of every command with an admin
-URL.
+"""Defines and evaluates --ca, --cert and --key, the TLS options for connecting to the admin API
+over https.
 
-The options are added after the commands are built, so that no command has to pass them on.
+The options are added automatically to every command that uses the admin API, so the command
+functions need not declare them.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -30,9 +31,11 @@ class _HttpsOptions:
 
 
 def make_recording_option(record: object) -> Callable[..., Any]:
-    """Make a `typer.Option` that stores its value in `record`, under the parameter's name.
+    """Return a replacement for `typer.Option` whose options store their value as an attribute of
+    `record`, named after the parameter.
 
-    The command's function does not get the value, so the option can be added to any command.
+    The value is not passed to the command's function, so such an option can be added to any command
+    without changing its signature.
     """
 
     def store(parameter: typer.CallbackParam, value: Any) -> Any:
@@ -70,7 +73,9 @@ def _options(
         ),
     ] = None,
 ) -> None:
-    """Declare the options for `add_https_options` to copy. This command is never called."""
+    """Declare --ca, --cert and --key on a dummy typer command, from which they are copied to the
+    real commands. This function is never called.
+    """
 
 
 def current_https_options() -> dict[str, Path | None]:
@@ -92,7 +97,9 @@ def reset_https_options() -> None:
 
 
 def add_https_options(command: Any) -> Any:
-    """Add --ca, --cert and --key to every subcommand that takes a token file."""
+    """Add --ca, --cert and --key to every subcommand that uses the admin API, which is recognized
+    by its --token-file option.
+    """
     own = {"ca", "cert", "key"}
     options = [
         each for each in typer.main.get_command(_option_template_app).params if each.name in own
@@ -116,10 +123,11 @@ def has_ca_option() -> bool:
 
 
 def build_admin_tls_settings(login: "Login | None", key_files: Sequence[Path] = ()) -> "ClientTls":
-    """Build the TLS settings for the admin API.
+    """Build the TLS settings for connecting to the admin API. Raises UsageError for unusable
+    certificate files.
 
-    The node is verified by the first CA available: from --ca, from the stored login, or derived
-    from a cluster key. Raises UsageError for unusable files.
+    The node's certificate is verified with the first available CA: the --ca file, the CA stored by
+    `kingbus login`, or the CA derived from a cluster key in `key_files`.
     """
     from kingbus.admin.api.client_tls import ClientTls
     from kingbus.security.secrets import Secret

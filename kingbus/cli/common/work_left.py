@@ -1,5 +1,5 @@
-"""Prints the steps that a command leaves to the operator, and defines the steps that several
-commands share.
+"""Prints the "Left to do" list of manual follow-up steps after commands such as `kingbus member
+add`, and defines the step texts that several commands share.
 """
 
 import sys
@@ -23,8 +23,8 @@ RUN_DOCTOR_STEP: Final = "check the result: `kingbus doctor`"
 
 
 def print_remaining_steps(steps: Iterable[str]) -> None:
-    """Print the remaining steps as a numbered list. They go to stderr, because stdout may carry a
-    table or JSON.
+    """Print the manual steps that the operator must still perform after a command, as a numbered
+    list. The list goes to stderr, because stdout may carry a table or JSON.
     """
     sys.stdout.flush()
     for number, step in enumerate(steps, start=1):

@@ -1,3 +1,3 @@
-"""`kingbus config`, and the module `file`, which loads the local node's configuration for any
-command.
+"""Implements `kingbus config check` and `kingbus config reload`. The submodule `file` also loads a
+node's configuration file for other commands.
 """

@@ -1,5 +1,5 @@
-"""Checks the machine around a valid configuration for `kingbus config check`, such as the disk and
-the contents of data-dir. The checks change nothing.
+"""Checks for `kingbus config check` whether a valid configuration would work on this machine, such
+as whether data-dir is writable and the disk is large enough. The checks change nothing.
 """
 
 import os
@@ -20,8 +20,8 @@ ARCHIVE_CHECK_SECONDS_MAX: Final = 10.0
 
 
 def start_problems(config: "Config") -> Iterator[ConfigProblem]:
-    """Yield the problems for which a node would refuse to start with a valid configuration, using
-    the same checks as the start.
+    """Yield the problems that would stop a node from starting although its configuration file is
+    valid, such as an unreadable password file or a data-dir that is not a directory.
     """
     from kingbus.config.credentials import secret_problems
     from kingbus.daemon.configured.initial import source_problems
@@ -38,7 +38,10 @@ def _nearest_existing_path(path: Path) -> Path:
 
 
 def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
-    """Yield a warning for each setting that is valid but is probably a mistake on this machine."""
+    """Yield warnings about settings that are valid but probably wrong on this machine: an
+    unwritable directory, a `reserve-data-size` larger than the disk, or a missing
+    `initial-cluster`.
+    """
     for key, path in (("data-dir", config.data_dir), ("log-dir", config.log_dir)):
         place = _nearest_existing_path(path) if path is not None else None
         if place is not None and not os.access(place, os.W_OK | os.X_OK):
@@ -60,10 +63,11 @@ def surroundings(config: "Config", *, joins: bool = False) -> Iterator[str]:
 
 
 def archive_key_doubts(config: "Config", credentials: "Credentials") -> Iterator[str]:
-    """Check the archive's encryption key, and yield a warning if it could not be checked. Raises
-    UsageError if the key is wrong or missing.
+    """Check that the configured encryption key matches the binlog archive, and yield a warning if
+    the archive cannot be read. Raises UsageError if the key is wrong or missing.
 
-    S3 is contacted only if the configuration has a key, because the other checks need no network.
+    An S3 archive is contacted only if encryption is configured, so that `kingbus config check`
+    otherwise works offline.
     """
     archive = config.archive
     if archive is None or (archive.is_s3 and archive.encrypt is None):

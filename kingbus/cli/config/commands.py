@@ -1,4 +1,6 @@
-"""`kingbus config ...`: configuration files."""
+"""Defines `kingbus config check`, which validates a configuration file, and `kingbus config
+reload`, which makes a node reread its password files.
+"""
 
 import os
 from itertools import chain
@@ -41,8 +43,9 @@ def check(
     """Check a configuration file, and print every problem with its key and value. Exits with 2 if
     there is a problem.
 
-    The command also reads the tokens, passwords, certificates and keys that a start would read. It
-    warns if the disk is too small for the reserve, or if the node would start a cluster of its own.
+    The command also reads the tokens, passwords, certificates and keys that a starting node would
+    read. It warns if the disk is too small for reserve-data-size, or if the node would start a new
+    cluster by itself.
     """
     from kingbus.cli.config.checks import archive_key_doubts, surroundings
     from kingbus.config.credentials import read_credentials

@@ -1,1 +1,3 @@
-"""`kingbus doctor`: collects what `health.checks` examines, and prints the findings."""
+"""Implements `kingbus doctor`, which fetches the cluster's status, runs the checks in
+`health.checks` on it, and prints the problems found.
+"""

@@ -81,8 +81,9 @@ def doctor(
     nothing is found, 2 if something does not work now, and otherwise 1. The password of
     --replica-user is in --password-file or KINGBUS_REPLICA_PASSWORD.
 
-    With --as, the command also prints the lines of my.cnf and the grants that each server lacks,
-    and exits with 1 if something stands in the way of a step. It changes no server.
+    With --as, the command also prints the lines of my.cnf and the grants that each database server
+    lacks, and exits with 1 if a server is not ready for relaying, semi-sync, automatic failover or
+    undo. It changes no server.
     """
     from kingbus.admin.api.client import AdminApiError, UntrustedError
 
@@ -101,7 +102,9 @@ def doctor(
                 report = fetch_report(admin, token_file)
     except AdminApiError as error:
         if error.status or isinstance(error, UntrustedError):
-            raise  # The node has answered, so this is no outage: the token or --ca is wrong.
+            # Do not report the cluster as down: the node answered, so the cause is more likely a
+            # wrong token or --ca.
+            raise
         findings = [build_node_silent_finding(admin, str(error))]
         verdict = Verdict(status=DOWN, reason=error.explain())
     else:
@@ -170,8 +173,9 @@ def _read_replica_password(user: str, file: "Path | None") -> "Secret | None":
 def _check_forwarding_accounts(
     admin: str, token_file: "Path | None"
 ) -> tuple[list[Finding], list[dict[str, str]]]:
-    """Return findings for the users whose --queries-as account the source refuses, and a list of
-    the accounts that could not be checked.
+    """Check the MySQL accounts under which the relay forwards users' SQL queries to the source
+    (`--queries-as`). Return a problem for each account whose login the source refuses, and a list
+    of the accounts that could not be checked.
     """
     from kingbus.admin.api.client import AdminApiError
 
@@ -179,7 +183,8 @@ def _check_forwarding_accounts(
         with create_admin_client(admin, token_file) as api:
             logins = api.get_users_source_logins()
     except AdminApiError as error:
-        # An older node lacks this API route, so there is nothing to check.
+        # Nodes of older kingbus versions cannot test the `--queries-as` accounts and answer 404 or
+        # 405, so report nothing.
         if error.status in {404, 405}:
             return [], []
         return [], [{"subject": "accounts of --queries-as", "reason": str(error)}]
@@ -193,8 +198,8 @@ def _check_forwarding_accounts(
 def _check_replica_statuses(
     report: ClusterHealthReport, user: str, secret: "Secret", *, is_trusted: bool
 ) -> tuple[list[Finding], list[dict[str, str]]]:
-    """Query each attached replica's own status. Return the findings, and a list of the replicas
-    that did not answer.
+    """Log in to each attached replica and read its SHOW REPLICA STATUS. Return the replication
+    problems found, and a list of the replicas that could not be queried.
     """
     from kingbus.cli.doctor.replica_servers import ask_all
     from kingbus.health.checks.appliers import check_replica_appliers, select_channels_from_relay

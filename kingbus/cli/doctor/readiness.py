@@ -1,5 +1,5 @@
-"""Implements `kingbus doctor --as USER`, which checks whether the database servers are ready for
-each feature and prints the result.
+"""Implements `kingbus doctor --as USER`, which logs in to the database servers and reports whether
+their settings and grants allow relaying, semi-sync, automatic failover and undo.
 """
 
 from collections.abc import Iterator, Sequence
@@ -35,11 +35,11 @@ _READINESS_STEP_TITLES: Final = {
 def examine_restarts(
     report: ClusterHealthReport, admin: str, token_file: Path | None, account: OperatorAccount
 ) -> bool:
-    """Check each database server that has restarted and was not checked since, and return whether
-    there was any.
+    """Log in to each database server that has restarted since it was last checked, and report to
+    the cluster whether the server crashed. Return whether there was any such server.
 
-    If so, the status report is out of date and must be fetched again. Otherwise the report would
-    advise the very command that is running.
+    If so, the caller must fetch `report` again, because the old report would still advise running
+    `kingbus doctor --as`.
     """
     restarted = [
         (channel, row["address"])
@@ -62,8 +62,9 @@ def ask_readiness(
     *,
     outage: str,
 ) -> list[ChannelReadiness]:
-    """Check whether each channel's database servers are set up for relaying, semi-sync, automatic
-    failover and undo. `report` is None if the node has not answered.
+    """Check whether each replication channel's database servers are configured for relaying,
+    semi-sync, automatic failover and `kingbus recover undo`. `report` is the cluster's health
+    report, or None if the kingbus node did not answer.
     """
     if report is None:
         return [

@@ -1,9 +1,8 @@
-"""Asks the replicas which transactions they have applied, because a relay only knows what it has
-sent.
+"""Logs in to the replicas for `kingbus doctor --replica-user` and reads which transactions they
+have applied, because the relay only knows which transactions it has sent.
 
-The queries use an account chosen by the operator, at the host and port that each replica has
-registered. Any replica can register any address, so no replica is sent the password itself unless
-the operator allows that.
+Each replica is contacted at the host and port that it registered. A malicious replica could
+register any address, so the plain password is not sent unless the operator gives --send-password.
 """
 
 import contextlib

@@ -1,8 +1,7 @@
-"""`kingbus recover`.
+"""Implements `kingbus recover`: point-in-time recovery of a restored backup, and undoing
+transactions on the source.
 
-| module | contains |
-|---|---|
-| `commands`, `options`, `progress` | `plan` and `run`, their options, and the progress of a run |
-| `recoveries` | the commands for recoveries that are open at the relay |
-| `undo` | `recover undo` |
+`commands` has `recover plan` and `recover run`, with their options in `options` and the progress
+display in `progress`. `recoveries` has `recover begin`, `list` and `remove`, for attaching a
+restored server by hand. `undo` has `recover undo`.
 """

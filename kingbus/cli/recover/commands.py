@@ -138,12 +138,14 @@ def plan(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Show whether a backup can be rolled forward to a chosen point, and what has to be applied.
+    """Show whether a backup can be rolled forward to a chosen time or transaction, and what has to
+    be applied.
 
-    The command changes nothing, and takes the options of `run`. It exits with 1 if transactions are
-    missing.
+    The command changes nothing, and takes the same options as `kingbus recover run`. It exits with
+    1 if transactions are missing.
     """
-    # `recover plan` accepts these options for symmetry, but they only affect `recover run`.
+    # `kingbus recover plan` ignores these options. It accepts them only so that the same command
+    # line also works for `kingbus recover run`.
     del accept_dependent, discard_gtids, last_received
     omitted = OmittedTransactions(
         without, without_from, without_to, without_table, without_connection
@@ -305,10 +307,10 @@ def run(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Roll a restored server forward to a chosen point, check its data, and detach it from the
-    relay.
+    """Roll a server restored from a backup forward to a chosen time or transaction, check its data,
+    and detach it from the relay.
 
-    Repeat the command after any interruption. With a dump as --backup, the server's rows are
+    Repeat the command after any interruption. If --backup names a dump, the server's rows are
     counted and compared with the dump. The last line says whether the data is exactly as it was at
     the chosen point.
     """
@@ -411,8 +413,8 @@ def _copy_back_instructions(
     recovery: "PointInTimeRecovery",
     only: Sequence[str],
 ) -> list[str]:
-    """Return the lines that explain how to copy the tables of --only back to the source, with any
-    cautions.
+    """After `kingbus recover run --only`, return the lines that tell the operator how to copy the
+    recovered tables from the restored server back to the source, with any cautions.
     """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.inputs.addresses import Address
@@ -427,7 +429,8 @@ def _copy_back_instructions(
     if not recovery.wanted:
         return of_names
     source = Address(host="SOURCE", port=3306)
-    # Keep the placeholder address if the relay has no source, as after a restore from the archive.
+    # If the relay has no source configured, as after a restore from the archive, the printed
+    # commands keep the placeholder host SOURCE.
     with suppress(AdminApiError, ValueError):
         status = api.get_binlog_syncer_status(channel=channel)
         source = Address.parse(status["current_addr"] or status["mysql_addr"])
@@ -463,7 +466,9 @@ def _show_result(
     *,
     copying: Sequence[str] = (),
 ) -> None:
-    """Print the result, with the warnings at the end, where they are most likely to be read."""
+    """Print the result of `kingbus recover run`: the GTID set that the restored server has reached,
+    and what to do next. Warnings come last, where they are most likely to be read.
+    """
     from kingbus.recovery.left_out import named
     from kingbus.texts import escape_and_truncate
 
@@ -551,10 +556,11 @@ recover_group.command()(recoveries.remove)
 
 
 def _fetch_last_transaction(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
-    """Return the log's last transaction as the end point, for a recovery that only omits
-    transactions.
+    """Return the relay's newest transaction as the point at which a recovery stops, for use when
+    the user named only transactions to leave out (--without).
 
-    The second value is a warning if the source may have newer transactions, and otherwise "".
+    The second value is a warning if the source may have newer transactions than the relay, and
+    otherwise "".
     """
     from kingbus.admin.api.client import AdminApiError
     from kingbus.procedures.recovery.warnings import receiver_warning
@@ -594,8 +600,8 @@ def _parse_listener_address(text: str) -> "Address":
 def _read_backup_from_options(
     gtids: str | None, backup: Path | None, *, counts: bool
 ) -> "BackupContents | None":
-    """Return the backup's state from --backup-gtids or --backup; None if neither option is
-    given.
+    """Return the GTID set and other metadata of the backup that a recovery starts from, taken from
+    --backup-gtids or read from the --backup path. Return None if neither option is given.
     """
     from kingbus.procedures.recovery.backup import BackupContents, read_backup
 
@@ -648,7 +654,9 @@ def _print_omitted_transactions(plan: RecoveryPlanData, left_out: "GtidSet") -> 
 
 
 def _print_recovery_plan(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
-    """Show the plan: the result first, then the statements to use instead of `recover run`."""
+    """Print the output of `kingbus recover plan`: a summary of the transactions to apply, followed
+    by the SQL statements for running the recovery manually.
+    """
     from kingbus.procedures.recovery.checks import uncertain_end_error
 
     archived = sum(file["archived"] for file in plan["files"])

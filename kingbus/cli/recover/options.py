@@ -1,5 +1,5 @@
-"""Defines and evaluates the options that choose a recovery's end point, tables and target
-server.
+"""Defines and parses the `kingbus recover` options that say where a point-in-time recovery stops,
+which tables and transactions it applies, and which restored server it targets.
 """
 
 from collections.abc import Iterator, Sequence
@@ -120,10 +120,10 @@ def chosen_tables(only: list[str] | None) -> list[str]:
 
 
 def chosen_end(before: str, after: str, until: str, *, is_implied: bool = False) -> BeginRecovery:
-    """Return the end point given by --before, --after or --until.
+    """Return the point at which a point-in-time recovery stops, from --before, --after or --until.
 
-    Exactly one of them is required, except with `is_implied`, where giving none returns an empty
-    dict.
+    Raises UsageError unless exactly one of these options is given. With `is_implied`, giving none
+    is allowed and returns an empty dict.
     """
     count = sum(map(bool, (before, after, until)))
     if not count and is_implied:
@@ -142,8 +142,9 @@ def left_out_by(without: list[str]) -> "GtidSet":
 
 
 class OmittedTransactions:
-    """The transactions that a recovery leaves out: those named by --without, plus those selected by
-    the --without-* options.
+    """The transactions that a point-in-time recovery must skip: the GTIDs given with --without,
+    plus the transactions that match --without-from, --without-to, --without-table and
+    --without-connection.
     """
 
     def __init__(
@@ -161,10 +162,11 @@ class OmittedTransactions:
         return bool(self.named or self._conditions)
 
     def find_gtids_to_omit(self, api: "AdminClient", channel: str, end: BeginRecovery) -> "GtidSet":
-        """Search the log for the selected transactions, and return all GTIDs to leave out.
+        """Return the GTIDs that a point-in-time recovery must skip: the GTIDs from --without, plus
+        those that a binlog search finds for the --without-* filters.
 
-        Prints a summary of the selection on stderr. Raises KingbusError if the selection is
-        uncertain.
+        Prints a summary of the matches on stderr. Raises KingbusError if the search may be
+        incomplete or finds XA transactions.
         """
         if not self._conditions:
             return self.named
@@ -214,8 +216,8 @@ BACKFILL_KEYS_FILE_MESSAGE = (
 
 
 def last_line(warnings: Sequence[str], *, skipped: int = 0, verb: str = "is") -> str:
-    """Return the closing line that says whether the result of an undo or a recovery is exact, and
-    otherwise what to check.
+    """Return the last output line of an undo or a point-in-time recovery: "The result is exact.",
+    or else a request to check the warnings and skipped rows printed above.
     """
     reasons = [format_count_with_noun(len(warnings), "warning")] if warnings else []
     reasons += [format_count_with_noun(skipped, "skipped row")] if skipped else []

@@ -1,5 +1,5 @@
-"""`kingbus recover begin`, `list` and `remove`: manage recoveries, which are relay users who see
-the log only up to a chosen point.
+"""Implements `kingbus recover begin`, `list` and `remove`, for manual point-in-time recovery. Each
+recovery is a temporary replication user for whom the relay's binlog ends at a chosen transaction.
 """
 
 from typing import Annotated
@@ -74,12 +74,13 @@ def begin(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Create a user that sees the log only up to a chosen point.
+    """Create a replication user for whom the binlog ends at a chosen point, for a manual
+    point-in-time recovery.
 
-    The command prints the statements that attach a server as this user. The server never receives a
-    later transaction. With --only, the tables and foreign keys of --target are checked first. For
-    MySQL, the statements begin with an empty transaction for each transaction that is left out; to
-    MariaDB, the relay sends these empty transactions itself.
+    The command prints the statements that attach a restored server as this user. The server never
+    receives a later transaction. With --only, the tables and foreign keys of --target are checked
+    first. For MySQL, the statements begin with an empty transaction for each transaction that is
+    left out; to MariaDB, the relay sends these empty transactions itself.
     """
     omitted = OmittedTransactions(
         without, without_from, without_to, without_table, without_connection
@@ -169,7 +170,7 @@ def list_recoveries(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """List the active recoveries.
+    """List the active point-in-time recoveries.
 
     The relay keeps the binlog files that each recovery needs to reach its end point.
     """
@@ -185,7 +186,7 @@ def remove(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Remove an abandoned recovery.
+    """Remove an abandoned point-in-time recovery.
 
     The server that was being recovered receives no more events.
     """

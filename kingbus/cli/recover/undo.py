@@ -208,8 +208,8 @@ def undo(
             needs_backup = _prepare_and_run_undo(work, history, report, as_json=as_json)
     if needs_backup:
         words = ["--target", "mysql://USER@RESTORED:3306", "--before", report.gtids[-1]]
-        # For MariaDB the suggested command must name the backup, because loading a MariaDB dump
-        # sets no GTID position.
+        # For MariaDB, add --backup to the suggested `kingbus recover run` command. Loading a
+        # MariaDB dump sets no GTID position, so the position must be read from the backup.
         if session.is_mariadb:
             words += ["--backup", "BACKUP"]
         if channel:
@@ -235,8 +235,9 @@ def undo(
 def _prepare_and_run_undo(
     work: "Undo", history: "RelayLogClient", report: UndoReport, *, as_json: bool
 ) -> bool:
-    """Prepare and run the undo, recording any refusal in the report. Return whether the user should
-    restore a backup instead.
+    """Find the selected transactions and revert their row changes (a dry run without --apply). If
+    that is refused or fails, store the reason in `report.refused`. Return True if the user should
+    be advised to restore a backup instead.
     """
     import sqlite3
     import tempfile
@@ -251,8 +252,8 @@ def _prepare_and_run_undo(
             try:
                 with progress_bar("searching", counts_bytes=False) as bar:
                     work.prepare(history, file, bar)
-            # Print the selected transactions even after an error, because they help to understand a
-            # refusal.
+            # Print the summary of the selected transactions even if preparing the undo failed,
+            # because the summary helps to understand the error.
             finally:
                 if not as_json:
                     print_stdout(*format_selection_summary(report.selection))

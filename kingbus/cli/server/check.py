@@ -1,4 +1,6 @@
-"""`kingbus server check`: probes all listeners of a channel at once, and reports on each member."""
+"""Implements `kingbus server check`, which connects to every cluster member like a replica, in
+parallel, and reports whether each member serves the newest transaction.
+"""
 
 import threading
 import time
@@ -51,8 +53,8 @@ class ListenerCheckReport(TypedDict):
 def login_of(
     user: str, password: str, *, ca: Path | None, cert: Path | None, key: Path | None
 ) -> ProbeLogin:
-    """Build the credentials and TLS context with which the listeners are probed. Raises UsageError
-    for invalid options.
+    """Build the credentials and TLS context with which `kingbus server check` logs in to each node
+    like a replica. Raises UsageError for invalid options.
     """
     reject_password_in_user_name("--user", user, password)
     if key is not None and cert is None:
@@ -78,8 +80,8 @@ def login_of(
 def check_listeners(
     api: AdminClient, login: ProbeLogin, *, channel: str, seconds: float
 ) -> ListenerCheckReport:
-    """Probe every member's listener for a channel in parallel, and return the report. Raises
-    AdminApiError.
+    """Connect to every member's port for replicas in parallel, read the channel's newest
+    transaction there, and return the report of `kingbus server check`. Raises AdminApiError.
     """
     members = api.get_cluster_status()["members"]
     others = [each["name"] for each in api.get_channels() if each["name"] not in {"", channel}]
@@ -135,16 +137,16 @@ def check_listeners(
 
 
 def _is_user_bound_to_channel(api: AdminClient, user: str, channel: str) -> bool:
-    """Return whether the user is bound to this channel, and so reaches it through the default
-    channel's listeners.
+    """Return whether `kingbus channel bind` has limited the user to this replication channel. Such
+    a user gets that channel's binlog even on the default channel's port.
     """
     users = api.get_users(channel=channel)
     return any((each["name"], each["channel"]) == (user, channel) for each in users)
 
 
 def _run_probes_in_parallel(probes: list[ListenerProbe], seconds: float) -> None:
-    """Run the probes in parallel threads for up to `seconds`. A probe that is still running is
-    abandoned, and ends with the process.
+    """Run the connection test for each node in its own daemon thread, and wait up to `seconds` in
+    total. A test that is still running then is abandoned.
     """
     deadline = time.monotonic() + seconds
     threads = [threading.Thread(target=probe.run, daemon=True) for probe in probes]

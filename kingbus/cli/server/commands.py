@@ -1,4 +1,6 @@
-"""`kingbus server ...`: the replica-facing listener of one node, and a check of all."""
+"""Defines the `kingbus server` subcommands. `start`, `stop` and `status` manage the port on which
+one node serves replicas, and `check` tests that port on all nodes.
+"""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -124,8 +126,8 @@ def _is_cluster_user(api: "AdminClient", user: str) -> bool:
 
 
 def _is_listener_admin(api: "AdminClient", user: str) -> bool:
-    """Return whether this node's listener has an administrator with this name. Return False if the
-    API refuses the request.
+    """Return whether `user` is the login configured for this node's replica port (`kingbus server
+    start --user`) and has the admin role. Return False if the admin API refuses the request.
     """
     from kingbus.admin.api.client import AdminApiError
 
@@ -143,7 +145,7 @@ def _is_listener_admin(api: "AdminClient", user: str) -> bool:
 def stop(
     channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
 ) -> None:
-    """Stop listening for replicas, and end their dumps."""
+    """Stop listening for replicas on one node, and end the binlog streams to them."""
     with create_admin_client(admin, token_file, asks_others=False) as api:
         api.put_binlog_server_stop(channel=channel)
     print_stdout(
@@ -158,7 +160,7 @@ def status(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Show the listener and its replicas."""
+    """Show the address on which one node serves replicas, and the replicas connected there."""
     with create_admin_client(admin, token_file, asks_others=False) as api:
         reply = api.get_binlog_server_status(channel=channel)
     if as_json:
@@ -192,10 +194,11 @@ def check(
     token_file: TokenFile = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
 ) -> None:
-    """Read the newest transaction from every member's listener, as a replica does.
+    """Connect to every member as a replica does, and read the newest transaction.
 
-    The password is in --password-file or KINGBUS_SERVER_PASSWORD. Exits with 1 if a listener
-    fails, a member is down, or the source refuses the user's account of --queries-as.
+    The password is in --password-file or KINGBUS_SERVER_PASSWORD. Exits with 1 if reading from a
+    member fails, a member is down, or the source refuses the account under which the user's queries
+    are forwarded (--queries-as).
     """
     from kingbus.cli.server.check import check_listeners, login_of, show_report
 

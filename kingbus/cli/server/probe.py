@@ -1,8 +1,9 @@
-"""Checks a listener by reading one transaction from it with pymysqlreplication.
+"""Tests a node's port for replicas by reading one transaction from it with the pymysqlreplication
+library.
 
-That library shares no code with the binlog server, so the check is independent. The dump uses
-server id 0 and no UUID, and does not wait for more events. It therefore replaces no replica, and is
-not recorded as a replica.
+That library shares no code with kingbus, so the test is independent. The connection uses server id
+0 and no UUID, and does not wait for new events. It therefore displaces no real replica, and the
+node does not record it as a replica.
 """
 
 import logging
@@ -30,8 +31,8 @@ RETRY_SECONDS: Final = 0.2
 has not received that transaction yet.
 """
 _PASS_THROUGH_QUERY: Final = "SELECT DATABASE()"
-"""A query that tests the `--queries-as` account, because the relay passes it on to the source
-instead of answering it.
+"""A query that the relay forwards to the source instead of answering itself. Running it tests
+whether the source accepts the account that is configured for forwarding (`--queries-as`).
 """
 _POSITION_MODULUS: Final = 1 << 32
 """The modulus of the position in an event header, which has 32 bits and wraps around."""
@@ -49,20 +50,22 @@ _DECODED_EVENT_CLASSES: Final = (
     row_event.UpdateRowsEvent,
     row_event.DeleteRowsEvent,
 )
-"""The event classes that the probe decodes. Statements and columns are not decoded, because a type
-that the library lacks is not a fault of the node.
+"""The binlog event classes that `kingbus server check` lets pymysqlreplication decode. Statements
+and column values are not decoded, so that a column type unknown to the library does not fail a
+healthy node.
 """
 
 
 class ProbeError(KingbusError):
-    """The listener did not send the expected events."""
+    """During `kingbus server check`, a node did not send the expected binlog events."""
 
 
 def _raise_on_error_log_record(record: logging.LogRecord) -> bool:
-    """Turn the library's error log records into ProbeError, and drop all other records.
+    """Act as a logging filter for pymysqlreplication: raise ProbeError for an ERROR record, and
+    drop all other records.
 
-    The library only logs a wrong checksum instead of raising an error. Its warnings concern only
-    the decoding of rows.
+    This is needed because the library only logs a wrong event checksum instead of raising. Its
+    warnings concern only row decoding, which is irrelevant here.
     """
     if record.levelno >= logging.ERROR:
         raise ProbeError(record.getMessage())
@@ -78,14 +81,18 @@ class ProbeLogin:
 
 
 class ListenerProbe:
-    """The check of one listener. Other threads may read its public fields while it runs."""
+    """Tests one node for `kingbus server check` by logging in like a replica and reading the newest
+    transaction. Other threads may read the public result fields while the test runs.
+    """
 
     def __init__(
         self, address: Address, login: ProbeLogin, newest: NewestData, seconds: float
     ) -> None:
         self.address = address
         self.step = "port"
-        """The last step that the probe began: port, tls, login, stream or queries."""
+        """The stage that the connection test has reached, which is reported if the test fails:
+        "port", "tls", "login", "stream" or "queries".
+        """
         self.error: str | None = f"not finished within {seconds:g} s"
         """The reason why the probe failed or has not finished; None once it has succeeded."""
         self.unchecked: str | None = None
@@ -102,8 +109,9 @@ class ListenerProbe:
         self._open = ExitStack()
 
     def run(self) -> None:
-        """Read the newest transaction, then test a query, and store the outcome in the public
-        fields. May block beyond the time limit.
+        """Read the cluster's newest transaction from this node like a replica, and then test
+        whether queries are forwarded to the source. The outcome is stored in `error`, `step` and
+        the other public fields. May block beyond the time limit.
         """
         logging.getLogger("pymysqlreplication").addFilter(_raise_on_error_log_record)
         try:
@@ -140,8 +148,9 @@ class ListenerProbe:
         self.unchecked = None
 
     def _dump_newest_transaction(self) -> bool:
-        """Run one dump, and return whether the whole newest transaction was read. If the log has no
-        transaction, the start of a file is enough.
+        """Request the binlog from this node once, and return whether the cluster's newest
+        transaction arrived completely. If the relay has no transaction yet, receiving a
+        FORMAT_DESCRIPTION event counts as success.
         """
         self._connections = 0
         stream = BinLogStreamReader(
@@ -166,8 +175,8 @@ class ListenerProbe:
         return True
 
     def _read_transaction(self, stream: Any, end: int) -> str | None:
-        """Read one transaction from the stream, and return its GTID or else its position. Return
-        None if the stream ends early.
+        """Read one transaction from the binlog stream. Return its GTID, or `FILE:POSITION` if no
+        GTID can be decoded. Return None if the stream ends before the transaction is complete.
         """
         newest = self._newest
         found: str | None = None
@@ -187,23 +196,24 @@ class ListenerProbe:
         return found if stream.log_pos == end else None
 
     def _connect(self, **settings: Any) -> PasswordGuardConnection:
-        """Open a connection to the listener for the library, which needs one for the dump and one
-        for statements.
+        """Open a MySQL connection to the node under test. pymysqlreplication calls this twice: once
+        for the binlog stream, and once for SQL queries.
         """
         self._connections += 1
         # Refuse a third connection, because pymysqlreplication would otherwise reconnect forever.
         if self._connections > 2:
             raise ProbeError("the connection was lost during the dump")
         login, address = self._login, self.address
-        # The socket timeout exceeds the check's time limit, so that a silent node is always
-        # reported with the same message.
+        # Make the socket timeout longer than the check's overall time limit, so that a node that
+        # hangs is always reported as "not finished" instead of sometimes as a socket error.
         seconds = self._seconds + 1
         self.step = "port"
         plain = socket.create_connection((address.host, address.port), seconds)
         self._open.enter_context(plain)
         self.step = "login"
         connection = PasswordGuardConnection(
-            # The server may be sent the password, because its address comes from the cluster.
+            # Allow sending the plain password to this node, because the node's address comes from
+            # the cluster's own admin API.
             is_trusted=True,
             tls_mode=login.tls.mode,
             host=address.host,

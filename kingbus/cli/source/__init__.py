@@ -1,1 +1,3 @@
-"""`kingbus source`: the source that the cluster pulls from."""
+"""Implements `kingbus source`, the commands that configure, inspect and fail over the MySQL server
+whose binlog the cluster relays.
+"""

@@ -52,11 +52,11 @@ def check(
     password_file: PasswordFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Show whether a server is suitable as the source, and what to change. Exits with 1 if it is
-    not suitable.
+    """Show whether a MySQL server is suitable as the relay's source, and which settings to change.
+    Exits with 1 if it is not suitable.
 
-    The command connects from this machine, as a member would, and changes nothing. The password is
-    in --password-file or KINGBUS_SOURCE_PASSWORD.
+    The command connects from this machine in the same way as a kingbus node, and changes nothing.
+    The password is in --password-file or KINGBUS_SOURCE_PASSWORD.
     """
     scheme, user, address = parse_server_url(
         url, "URL", password="--password-file or KINGBUS_SOURCE_PASSWORD"
@@ -121,10 +121,11 @@ def check(
 async def _run_source_checks(
     connection: "SourceConnection", *, own_id: int, mode: str, flavor: str
 ) -> "tuple[SourceInfo, list[SettingCheckResult]]":
-    """Query the server, and return its description and the results of all checks. Connection errors
-    are passed on.
+    """Read a MySQL server's settings, and return its version information and the results of
+    checking whether it can be the relay's source. Connection errors are not caught.
 
-    The function registers like a replica, to find out whether the user may replicate.
+    The function also registers as a replica, to test whether the user has the REPLICATION SLAVE
+    privilege.
     """
     import socket
     import time
@@ -189,7 +190,9 @@ def _checks_to_json(
 
 
 def _print_check_results(address: str, checks: "list[SettingCheckResult]", *, is_fit: bool) -> None:
-    """Show the result first, then each value, with its problem and solution."""
+    """Print the output of `kingbus source check`: first whether the server can be used as the
+    source, and then each checked setting with any problem and its solution.
+    """
     wrong = sum(each.verdict == "warning" for each in checks)
     attention = f", with {format_count_with_noun(wrong, 'warning')}" if is_fit and wrong else ""
     print_stdout(f"{address} {'can' if is_fit else 'cannot'} be used as the source{attention}")

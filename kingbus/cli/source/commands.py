@@ -1,4 +1,6 @@
-"""`kingbus source ...`: the source that the cluster pulls from."""
+"""Defines the `kingbus source` subcommands, which configure, start and stop replication from the
+MySQL server whose binlog the cluster relays.
+"""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -55,7 +57,9 @@ source_group = typer.Typer(
 )
 
 DEFAULT_CONNECT_TIMEOUT_SECONDS = 60
-"""The default of `source.connect-timeout`."""
+"""The default timeout for each step of the relay's login to the source (configuration key
+`source.connect-timeout`).
+"""
 
 
 @source_group.command("set")
@@ -124,11 +128,11 @@ def set_source(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Store the source's settings without starting the receiver. Settings that are not given are
-    kept.
+    """Store the source's connection settings without starting replication. Settings that are not
+    given are kept.
 
-    While the receiver is started, only --semi-sync can be changed. The password is in
-    --password-file or KINGBUS_SOURCE_PASSWORD. The TLS files must exist on every member.
+    While replication from the source is started, only --semi-sync can be changed. The password is
+    in --password-file or KINGBUS_SOURCE_PASSWORD. The TLS files must exist on every member.
     """
     if user == "":
         raise UsageError("--user must not be empty")
@@ -169,7 +173,8 @@ def _store(api: "AdminClient", channel: str, body: ChangeStoredSource) -> str:
     except AdminApiError as error:
         if error.status not in {404, 405} or not {"mysql_addr", "mysql_user"} <= body.keys():
             raise
-        # Older members lack PATCH. Replace the whole configuration, as their own command line did.
+        # Nodes of older kingbus versions cannot change single source settings with PATCH. Fall back
+        # to PUT, which replaces all source settings.
         return api.put_binlog_syncer_config(cast("StartSource", body), channel=channel)
 
 
@@ -201,7 +206,7 @@ def change_password(
 def start(
     channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
 ) -> None:
-    """Start pulling from the stored source."""
+    """Start replicating from the source that `kingbus source set` configured."""
     with create_admin_client(admin, token_file) as api:
         api.put_binlog_syncer_start({}, channel=channel)
     print_stdout(f"started the receiver{format_channel_suffix(channel)}")
@@ -211,7 +216,7 @@ def start(
 def stop(
     channel: Channel = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFile = None
 ) -> None:
-    """Stop pulling from the source. The receiver stays stopped after restarts and changes of
+    """Stop replicating from the source. Replication stays stopped after restarts and changes of
     leader.
     """
     with create_admin_client(admin, token_file) as api:
@@ -260,8 +265,8 @@ def forget(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Remove a candidate or a former source from the stored addresses, so that the relay no longer
-    contacts it.
+    """Remove a failover candidate or a former source from the list of source addresses, so that the
+    relay no longer contacts that server.
     """
     with create_admin_client(admin, token_file) as api:
         api.delete_binlog_syncer_candidates({"mysql_addr": addr}, channel=channel)
@@ -311,7 +316,7 @@ def status(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Show the state of the source and of the receiver that pulls from it."""
+    """Show the state of the source and of the relay's replication from it."""
     with create_admin_client(admin, token_file) as api:
         reply = api.get_binlog_syncer_status(channel=channel)
     if as_json:

@@ -34,13 +34,15 @@ if TYPE_CHECKING:
     from kingbus.procedures.promotion.runner import PromotionOptions
 
 EXIT_CODE_NOT_READY = 3
-"""The exit code if the candidate was not ready in time."""
+"""The exit code of `kingbus source failover` if the new source did not catch up within --wait."""
 EXIT_CODE_HOOK_FAILED = 4
 """The exit code of `kingbus source failover` if the relay replicates from the new source, but the
 --hook command failed.
 """
 DEFAULT_PROMOTE_WAIT_SECONDS = 120.0
-"""The default of --wait with --promote."""
+"""How long `kingbus source failover --promote` waits for the new source to catch up if --wait is
+not given.
+"""
 
 _CANDIDATE_TABLE_COLUMNS = {
     "mysql_addr": "address",
@@ -69,7 +71,7 @@ def candidates(
     token_file: TokenFile = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Compare the stored candidates' transactions with the relay's, and list the attached
+    """Compare the transactions of each possible new source with the relay's, and list the attached
     replicas.
     """
     if send_password and not to:
@@ -97,9 +99,9 @@ def candidates(
 
 
 def _mark_suspect_unfit(row: CandidateData) -> CandidateData:
-    """Change a failover candidate's verdict to "unfit" if the server is marked as suspect, which
-    means that its rows may differ from the source's. With --to, the relay's verdict considers only
-    the server's transactions.
+    """Change a failover candidate's verdict to "unfit" if the cluster suspects that the server's
+    rows differ from the source's, for example after a crash. The CLI must do this itself, because
+    for `kingbus source candidates --to` the node compares only GTIDs.
     """
     if row["verdict"] not in {"ready", "behind"} or not (reason := row.get("suspect")):
         return row
@@ -343,8 +345,8 @@ def _wait_and_switch_source(
 
 
 def _next_candidate(member: ClusterConnection, channel: str) -> str:
-    """Return the address of the candidate that a failover without --to would choose. Raises
-    UsageError if there is none.
+    """Return the address of the server that `kingbus source failover` switches to when --to is not
+    given. Raises UsageError if no other possible source is configured.
     """
     found = member.api.get_binlog_syncer_candidates(
         channel=channel, seconds=API_REQUEST_SECONDS_MAX

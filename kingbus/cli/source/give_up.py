@@ -19,7 +19,9 @@ if TYPE_CHECKING:
 
 TRANSACTIONS_MAX: Final = 20
 ROWS_MAX: Final = 10
-"""The maximum number of rows shown for each transaction."""
+"""The maximum number of changed rows that `kingbus source give-up` prints for each transaction that
+the source lacks.
+"""
 _FETCHED_EVENTS_MAX: Final = 50
 _DECODED_BYTES_MAX: Final = 1 << 20
 _LINE_CHARS_MAX: Final = 300
@@ -59,7 +61,8 @@ def give_up(
                 err=True,
             )
         api.put_binlog_syncer_give_up({"gtid_set": gtid_set}, channel=channel)
-    # Print this advice only for MariaDB, whose GTID sets are the only ones with `..` ranges.
+    # Print the advice about `gtid_strict_mode` only for MariaDB. A `..` range identifies MariaDB,
+    # because it never occurs in a MySQL GTID set.
     if ".." in searched:
         print_stdout(
             "a replica that has applied the given-up transactions stops with error 1950 in "
@@ -75,8 +78,9 @@ def give_up(
 
 
 def _gtids_for_search(text: str) -> str:
-    """Convert a GTID set for a search. MariaDB's `0-1-9` becomes `0-1-1..9`, because a search would
-    take it for a single transaction.
+    """Rewrite a GTID set in the syntax that the binlog search expects. In a MariaDB GTID set,
+    `0-1-9` means sequence numbers 1 to 9, but the search would read it as one transaction, so it
+    becomes `0-1-1..9`.
     """
     from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
     from kingbus.binlog.mariadb_gtid import parse_gtid

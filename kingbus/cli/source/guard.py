@@ -1,4 +1,6 @@
-"""`kingbus source guard`: automatic failover."""
+"""Implements `kingbus source guard`, a long-running process that promotes a replica automatically
+when the source dies.
+"""
 
 import os
 import sys
@@ -78,10 +80,11 @@ def guard(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Promote a candidate when the source dies, and keep every server in its role.
+    """Run automatic failover: promote a replica when the source dies, and put restarted servers
+    back into their roles.
 
-    A guard runs until it is stopped, needs semi-sync, and never accepts a loss of transactions.
-    Several guards may run at once.
+    This process (a guard) runs until it is stopped, needs semi-sync, and never accepts a loss of
+    transactions. Several guards may run at once.
     """
     import socket
 
@@ -140,8 +143,8 @@ def guard(
 def _connect_when_relay_is_up(
     stack: ExitStack, admin: str, token_file: Path | None, report: Callable[[str], None]
 ) -> ClusterConnection:
-    """Connect to the cluster, retrying until a node answers, because a guard may be started before
-    the node.
+    """Connect to the cluster's admin API, retrying until a node answers, because `kingbus source
+    guard` may be started before the kingbus nodes.
     """
     from kingbus.admin.api.client import NoReplyError
 

@@ -1,5 +1,5 @@
-"""Options and helpers for the commands that log in to database servers with the operator's own
-user.
+"""Shared options and helpers for the commands that log in directly to MySQL servers with an
+administrative account (--as USER), such as `kingbus source rejoin`.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""`kingbus source maintenance`: pauses all guards for a limited time."""
+"""Implements `kingbus source maintenance`, which suspends automatic failover for a limited time."""
 
 import math
 from typing import Annotated
@@ -25,7 +25,9 @@ def maintenance(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Keep all guards from promoting or changing servers, as for a planned restart."""
+    """Suspend automatic failover and all other changes to the database servers by guards, for
+    example during a planned restart.
+    """
     try:
         is_on = parse_choice(switch, ("on", "off")) == "on"
     except ValueError as error:

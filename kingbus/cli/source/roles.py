@@ -62,8 +62,9 @@ def rejoin(
 ) -> None:
     """Make a former source a read-only replica of the relay.
 
-    If the server has transactions that the relay lacks, they are shown and saved. Without --rewind,
-    the command then stops.
+    If the server has transactions that the relay never received, the command shows them and saves
+    them in the --save-to directory. It then stops, unless --rewind tells it to revert those
+    transactions.
     """
     from kingbus.procedures.rejoin.runner import Rejoin, RejoinOptions
 
@@ -90,8 +91,8 @@ def fence(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Make a writable server that is not the source read-only. Commits that wait for semi-sync
-    there get an error.
+    """Make a server read-only that is writable although it is not the source. Commits that are
+    waiting there for a semi-sync acknowledgement get an error.
     """
     from kingbus.procedures.rejoin import runner
 
@@ -112,7 +113,9 @@ def call_off(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,
 ) -> None:
-    """Cancel an unfinished promotion, and leave the old source as it was before."""
+    """Cancel an unfinished promotion of a replica to source, and return the old source to its
+    previous state.
+    """
     from kingbus.procedures.promotion.call_off import call_off as perform
 
     account = account_of("--as", user, target_password_file)
@@ -143,7 +146,8 @@ def semi_sync(
 ) -> None:
     """Switch semi-sync on or off at the source and the relay, while applications keep writing.
 
-    With off, commits that are stuck get an error; none of them is confirmed.
+    When semi-sync is switched off, clients whose commits are waiting for an acknowledgement get an
+    error instead of a confirmation.
     """
     from kingbus.procedures.readiness.notes import candidate_warnings
     from kingbus.procedures.semi_sync import switch_on

@@ -1,1 +1,3 @@
-"""`kingbus storage`: the data directory of a stopped node."""
+"""Implements `kingbus storage`, the commands that verify, repair or restore the data directory of a
+stopped node.
+"""

@@ -1,4 +1,6 @@
-"""`kingbus storage ...`: the data directory of a stopped node."""
+"""Defines the `kingbus storage` subcommands, which verify, repair or restore the data directory of
+a stopped node.
+"""
 
 import sys
 from pathlib import Path
@@ -38,12 +40,14 @@ storage_group = typer.Typer(
 
 
 class DamagedLogError(KingbusError):
-    """The log has a damaged record. The message says where."""
+    """`kingbus storage verify` found a corrupt record in the node's Raft log. The message names the
+    file and the damage.
+    """
 
 
 class NotConfirmedError(KingbusError):
-    """The name that the user gave as confirmation is not the member's name, so nothing was
-    changed.
+    """The user typed the wrong node name when asked to confirm `kingbus storage recover`, so
+    nothing was changed.
     """
 
 
@@ -53,7 +57,9 @@ def verify(
     key_file: ClusterKeyFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Check every record of the log, and the database against the log."""
+    """Check a stopped node's Raft log for corruption, and check that its index database matches the
+    log.
+    """
     from kingbus.storage.directory import DataDirectory
     from kingbus.storage.log_keys import load_log_keys_from_file
     from kingbus.storage.snapshot_files import can_rebuild_database
@@ -106,10 +112,11 @@ def verify(
 
 
 def _check_database(directory: "DataDirectory", keys: Any) -> tuple[int | None, str]:
-    """Check the node's database against its log. Raises StateDiffersError if they do not match.
+    """Check that a stopped node's index database matches its Raft log. Raises StateDiffersError if
+    not.
 
-    Returns the database's applied index (None without a database), and the reason if the check was
-    skipped.
+    Return the last Raft index applied to the database (None if there is no database), and a message
+    if the check had to be skipped.
     """
     from kingbus.relay.check import StateDiffersError, check_state
     from kingbus.storage.errors import MissingEncryptionKeyError
@@ -147,7 +154,9 @@ def _check_database(directory: "DataDirectory", keys: Any) -> tuple[int | None, 
 
 
 def _verify_log(log: Path, keys: Any) -> "VerifyProgress":
-    """Verify every record of the log with a progress bar, and return the final report."""
+    """Verify every record in the Raft log's files while showing a progress bar. Return the last
+    progress report, which has the totals and any corruption found.
+    """
     from kingbus.storage.verify import verify_log
 
     report: VerifyProgress | None = None
@@ -165,14 +174,15 @@ def repair(
     key_file: ClusterKeyFileOption = None,
     token_file: TokenFile = None,
 ) -> None:
-    """Repair damaged parts of a stopped node's log from a peer.
+    """Repair a stopped node's corrupt Raft log with data from another member.
 
-    The command repairs single records of the last segment, closed and packed segments, and their
-    indexes. A damaged database is moved to state.damaged-N, which you can delete, and is rebuilt at
-    the next start.
+    The command repairs single records of the last log file (segment), closed and compacted
+    segments, and their indexes. A damaged database is moved to state.damaged-N, which you can
+    delete, and is rebuilt at the next start.
 
     The command cannot repair a missing segment, more than a byte of a segment's header, consecutive
-    records of the last segment, FORMAT or identity.json. A running node repairs its log by itself.
+    records of the last segment, or the files FORMAT and identity.json. A running node repairs its
+    log by itself.
     """
     from kingbus.offline.repair import repair_directory
     from kingbus.storage.layout import KEY_FILE
@@ -202,7 +212,9 @@ def recover(
     key_file: ClusterKeyFileOption = None,
     as_json: JsonOutputOption = False,
 ) -> None:
-    """Recover from a lost majority: one stopped node becomes a new cluster."""
+    """After most voting members are lost for good, turn one stopped node into a new single-node
+    cluster.
+    """
     from kingbus.offline.force_new_cluster import examine_member
 
     if not force_new_cluster:

@@ -1,5 +1,5 @@
-"""Performs `kingbus storage restore`: prepares the configuration, shows the progress and summarizes
-the result.
+"""Implements `kingbus storage restore`, which rebuilds a node's data directory from the binlog
+archive, shows the progress, and lists the operator's next steps.
 """
 
 import sys
@@ -106,8 +106,8 @@ def restored(
 
 
 def with_archive(config: Config, source: str, *, option: str = "--from") -> Config:
-    """Return a copy of the configuration whose archive is at `source`. The configured archive's
-    keys and endpoint are kept.
+    """Return a copy of the node configuration in which the binlog archive's location is `source`, a
+    directory or S3 URL. The other archive settings, such as credentials and endpoint, are kept.
     """
     place = source if "://" in source else str(Path(source).absolute())
     try:
@@ -122,8 +122,9 @@ def with_archive(config: Config, source: str, *, option: str = "--from") -> Conf
 def _config_change_steps(
     configured: Config, config: Config, *, left: int, is_growing: bool
 ) -> Iterator[str]:
-    """Yield the changes that the operator must make to the configuration file before starting the
-    node.
+    """After `kingbus storage restore`, yield instructions for the configuration changes that are
+    needed before the node starts, such as a data-dir or archive.to that differs from the restore's
+    options.
     """
     if config.data_dir != configured.data_dir:
         yield f"the configuration has data-dir {configured.data_dir}: change it before the start"
@@ -153,10 +154,11 @@ def _source_mismatch_steps(config: Config, last_source: str) -> Iterator[str]:
 
 
 def _startup_steps(config: Config, file: Path, last_source: str) -> Iterator[str]:
-    """Yield the operator's instructions after a restore: start the node, then repeat the settings
-    that the archive does not store.
+    """Yield the operator's instructions after `kingbus storage restore`: start the node, and then
+    recreate what the archive does not store, such as users and other members.
 
-    The steps that release commits waiting for semi-sync come first.
+    The source and semi-sync come early in the list, because commits at the source may be blocked
+    until those steps are done.
     """
     own = f"--config {quote_shell_word(file)}"
     yield f"start {config.name}: `kingbus run {own}`, or its service"

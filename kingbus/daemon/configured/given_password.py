@@ -1,8 +1,9 @@
-"""Stores a password from a file or the environment in the replicated log.
+"""Copies a password from a configured file or environment variable into the Raft log.
 
-The password in the log has precedence. The configured ("given") password is stored only if it has
-changed since this node last read it, and so never overrides a later change in the log. While the
-two passwords differ, `ConfiguredPassword.describe_mismatch` reports the difference.
+The password in the Raft log is the one in use. The configured password replaces it only if the
+configured password has changed since this node last read it, so an old file never undoes a later
+change by an operator. While the two passwords differ, `ConfiguredPassword.describe_mismatch`
+returns a warning.
 """
 
 import math
@@ -28,7 +29,9 @@ because MySQL may lock an account after repeated failed logins.
 
 
 class StoredPassword(Protocol):
-    """The operations that `ConfiguredPassword` needs on a password that is stored in the log."""
+    """The interface for reading, comparing and replacing one password in the Raft log: either the
+    password for the source, or the password with which replicas log in.
+    """
 
     def current_value(self) -> object | None:
         """Return the password stored in the Raft log, or its hash, so that callers can detect a

@@ -1,9 +1,10 @@
-"""Stores the configured source, listener and channels in the replicated log.
+"""Copies the source, the port for replicas and the channels from the configuration file into the
+Raft log.
 
-The log has precedence: the configuration only provides the initial values, and later differences
-are reported as warnings. There are two exceptions. The arguments of a standalone node override its
-log, and changed passwords are always used (see `given_password`). This module must not depend on
-how anything is replicated.
+The file provides only initial values. Afterwards the Raft log has precedence, and differences are
+reported as warnings. There are two exceptions: a standalone node's command-line arguments override
+its log, and a changed password file is always applied (see `given_password`). This module must not
+depend on how anything is replicated.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -38,10 +39,10 @@ _log = log.get_logger("daemon")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChannelSettings:
-    """The configuration of one channel.
+    """The settings of one replication channel as given in this node's configuration file: its
+    source, its port for replicas, and their passwords.
 
-    `config_key_prefix` is the prefix of the channel's configuration keys in messages, such as
-    `channels.shop.`.
+    `config_key_prefix`, such as `channels.shop.`, is put before configuration keys in messages.
     """
 
     config_key_prefix: str = ""
@@ -51,7 +52,9 @@ class ChannelSettings:
     """The name of the file or environment variable that contains the source's password."""
     listen: Address | None = None
     advertise: Address | None = None
-    """Where replicas reach the listener; port 0 means the listener's own port."""
+    """The address that is advertised to replicas for connecting to this node. Port 0 stands for the
+    port on which the node actually listens.
+    """
     listener_user: str = ""
     server_password: Secret | None = None
     server_password_origin: str = ""
@@ -107,11 +110,11 @@ def _password_origin(
 
 
 class SourcePassword:
-    """Gives access to the replicated password with which the relay logs in to its source.
-    Implements `StoredPassword`.
+    """Reads and replaces the password, stored in the Raft log, with which the relay logs in to its
+    source. Implements `StoredPassword`.
 
-    The password file may change on any member. The leader then logs in to the source with the new
-    password, and stores the password.
+    Any member may request a change. The leader tests the new password by logging in to the source
+    before storing it.
     """
 
     def __init__(
@@ -174,7 +177,9 @@ class ListenerPassword:
         return user.sha2_verifier if user is not None else None
 
     async def matches(self, password: Secret) -> bool:
-        """Return whether `password` matches the stored verifier. The check takes about 50 ms."""
+        """Return whether `password` matches the stored hash of the password with which replicas log
+        in. Hashing takes about 50 ms.
+        """
         user = self._listener.find_listener_user(self._user)
         if user is None or not await self._runner(has_password, user, password.reveal()):
             return False
@@ -185,11 +190,15 @@ class ListenerPassword:
         return True
 
     async def replace(self, password: Secret) -> None:
-        """Store `password`. Connected replicas stay connected, and need it at their next login."""
+        """Change the password with which replicas log in to this node. Connected replicas stay
+        connected, but need the new password at their next login.
+        """
         await self._listener.change_password(self._user, password.reveal())
 
     async def may_retry(self) -> bool:
-        """Return True, because no other server is involved that could lock the user."""
+        """Return True: retrying a change of the replicas' password is always safe, because it
+        involves no login to a MySQL server that could lock the account.
+        """
         return True
 
 
@@ -309,7 +318,9 @@ class ConfiguredChannels:
         return removed.names if removed is not None else ()
 
     def removed_channel_warnings(self) -> Iterator[str]:
-        """Yield a warning for each channel that is in the configuration file but was removed."""
+        """Yield a warning for each replication channel that the configuration file still lists
+        although an operator has removed it from the cluster.
+        """
         for name in self._names:
             if name in self._removed_channel_names:
                 yield (

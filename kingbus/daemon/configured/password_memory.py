@@ -1,8 +1,8 @@
-"""Remembers the content of this node's password files when they were last read.
+"""Stores a hash of each configured password in the data directory, so that the node can tell
+whether a password file has changed since it was last read.
 
-The passwords in the log have precedence, and an operator may change them there at any time. So a
-file is used again only after its content has changed. Only salted, memory-hard digests are stored,
-in one file of the data directory.
+Only a changed file may replace the password in the Raft log, because an operator may have changed
+the password there in the meantime. The hashes are salted scrypt digests.
 """
 
 import hashlib
@@ -39,7 +39,9 @@ class PasswordDigestStore:
         self._digests = self._read()
 
     def matches_remembered_password(self, name: str, password: Secret) -> bool | None:
-        """Return whether `password` is the one remembered for `name`, or None if there is none."""
+        """Return whether `password` matches the digest saved under `name`, or None if no digest is
+        saved under that name.
+        """
         known = self._digests.get(name)
         if known is None:
             return None
@@ -47,7 +49,9 @@ class PasswordDigestStore:
         return hmac.compare_digest(_scrypt_digest(password, salt), digest)
 
     def remember_password(self, name: str, password: Secret) -> None:
-        """Remember `password` for `name`, replacing the previous password. Raises StorageError."""
+        """Save a salted digest of `password` to disk under `name`, replacing any previous digest.
+        Raises StorageError.
+        """
         salt = secrets.token_bytes(_SALT_BYTES)
         digest = salt + _scrypt_digest(password, salt)
         with self._lock:
@@ -55,7 +59,9 @@ class PasswordDigestStore:
             self._write()
 
     def forget_by_name_prefix(self, beginnings: Collection[str]) -> None:
-        """Forget all passwords whose name starts with one of `beginnings`. Raises StorageError."""
+        """Delete the saved password digests whose names start with any prefix in `beginnings`, such
+        as those of a removed channel. Raises StorageError.
+        """
         with self._lock:
             gone = [name for name in self._digests if name.startswith(tuple(beginnings))]
             for name in gone:

@@ -1,6 +1,6 @@
-"""Reads the passwords of the configuration again: on SIGHUP, and on request by the admin API.
+"""Reloads the password files that the configuration names, on SIGHUP or on an admin API request.
 
-If a file cannot be used, everything stays as it is.
+If any file is unreadable or invalid, no password is changed.
 """
 
 import os
@@ -45,9 +45,10 @@ class PasswordReloader:
         """
 
     async def reload(self) -> Sequence[str]:
-        """Read and apply all passwords again, and return a warning for each unused password.
+        """Read the configured password files again, and apply any changed passwords. Return a
+        warning for each password that could not be put to use.
 
-        Raises ConfigError, which lists every problem, if a file cannot be used.
+        Raises ConfigError, which lists every problem, if a file is unreadable or invalid.
         """
         credentials, problems = await self._runner(read_credentials, self._config, os.environ)
         if problems:
@@ -75,8 +76,9 @@ class PasswordReloader:
                     _log.info("stopping", signal="SIGHUP")
                     stop.request()
                     return
-                # Catch failures here instead of restarting the whole task: while no handler is
-                # installed, SIGHUP would end the process.
+                # Catch a failed reload inside the loop. If the error ended this task, no SIGHUP
+                # handler would be installed until the task restarts, and a SIGHUP in that time
+                # would kill the process.
                 with tasks.catch_task_failure("reload"):
                     try:
                         await self.reload()

@@ -1,11 +1,7 @@
-"""A member that is far behind copies a peer's files. `storage.copy` handles the files.
+"""Lets a member that is far behind catch up by downloading another member's data files instead of
+replaying the Raft log.
 
-| module | contains |
-|---|---|
-| `choice` | whether a copy pays, and from whom |
-| `calls` | the peer methods and their bodies |
-| `donating` | the donor's side |
-| `download` | one offer, from the donor into the staging directory |
-| `read_ahead` | how many reads of a download are in flight |
-| `recipient` | when a member copies, and when it gives up |
+`recipient` decides when to download, and `choice` picks the peer to download from (the donor).
+`download` and `read_ahead` transfer the files, `donating` serves them on the donor, and `calls`
+defines the RPC methods. `storage.copy` handles the files on disk.
 """

@@ -1,6 +1,5 @@
-"""Decides whether copying a peer's files is clearly cheaper than replaying the log, and from whom.
-
-The functions are pure: they perform no I/O.
+"""Decides whether a lagging member should download a peer's data files instead of replaying the
+Raft log, and ranks the peers to download from. The functions do no I/O.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,8 @@
-"""Serves this member's files to peers that copy them (the donor's side of a copy).
+"""Serves this member's data files to lagging peers, which download the files instead of replaying
+the Raft log.
 
-This module decides how long an offer of files lasts, and how much time of the event loop a read may
-take.
+This module decides how long the files are kept available for a download, and limits the size of
+reads so that they do not delay commits.
 """
 
 import json
@@ -219,8 +220,8 @@ class DonorService:
 
 
 def _request(body: bytes, **types: type) -> dict[str, Any]:
-    """Parse a JSON request, and refuse it if a field in `types` is missing, mistyped or
-    negative.
+    """Parse the JSON body of a peer's file download request. Raises CallRefusedError if a field
+    named in `types` is missing, has the wrong type, or is a negative integer.
     """
     try:
         fields = dict(json.loads(body))

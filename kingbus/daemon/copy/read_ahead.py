@@ -1,7 +1,8 @@
-"""Keeps several reads of a copy in flight, and returns their data in the order of the files.
+"""Downloads a peer's data files with several parallel read requests, and returns the data in file
+order.
 
-A single read at a time would deliver only one reply in each round trip. Each read is a call on a
-connection of its own, so a donor needs no special support. This module must not depend on where the
+With one request at a time, the network's round-trip time would limit the speed. Each request uses
+its own connection, so the peer needs no special support. This module must not depend on where the
 data is stored.
 """
 
@@ -195,8 +196,8 @@ class FileRangePrefetcher:
     async def _run(self, read: _PendingChunkRead) -> None:
         part = read.file_range
         try:
-            # Repeat the request until the range is complete, because the donor may send fewer bytes
-            # than requested.
+            # Repeat the request until the whole byte range has arrived, because the peer may return
+            # fewer bytes than requested.
             while (held := len(read.data)) < part.length:
                 missing = FileRangeToFetch(part.name, part.offset + held, part.length - held)
                 read.data += await self._fetch(missing)

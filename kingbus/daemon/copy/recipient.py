@@ -1,7 +1,8 @@
-"""Notices that this member is far behind, and downloads a copy of a peer's files.
+"""Detects that this member is far behind the Raft leader, and downloads a peer's data files to
+catch up.
 
-This module decides when Raft replication is paused for a copy, and when it resumes. The caller
-installs the copy, because the node has to be closed for that.
+This module pauses Raft replication during the download, and resumes it if the download fails. The
+caller installs the downloaded files, because the node must be closed for that.
 """
 
 import json
@@ -107,10 +108,11 @@ class Recipient:
         return self._download.progress if self._download is not None else None
 
     async def run(self) -> StagedCopy:
-        """Watch this member's lag, and download a copy when the member is far behind.
+        """Wait until this member is far behind the Raft leader, then download a peer's data files
+        and return them, ready to be installed.
 
-        Returns only when the node has to be closed to install the copy, which usually never
-        happens.
+        The caller must close the node to install the files. On a member that keeps up, this method
+        never returns.
         """
         again = Backoff(COPY_RETRY_SECONDS_MIN, COPY_RETRY_SECONDS_MAX)
         self._gate.entries_min = self._entries_min

@@ -1,1 +1,3 @@
-"""What happens before a node runs: options, sockets, opening its directory, (re)joining."""
+"""Prepares a node before its tasks start: builds its options, binds its sockets, opens its data
+directory, and joins the cluster if necessary.
+"""

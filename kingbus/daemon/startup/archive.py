@@ -1,6 +1,5 @@
-"""Sets up the archive that a node's configuration names.
-
-This module chooses the store (a directory or S3), and how many threads may wait for it.
+"""Builds a node's components for the binlog archive from its configuration: the client for the
+directory or S3 bucket, and the thread pools that upload, read and clean up files.
 """
 
 from collections.abc import Callable, Iterable, Iterator

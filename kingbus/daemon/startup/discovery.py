@@ -1,7 +1,9 @@
-"""Asks the other members for the membership and the cluster key, before a node runs.
+"""While a node starts, asks the other members for the cluster's membership and its shared secret
+key.
 
-The node uses TLS if the members support it, and connects anonymously. If its directory predates a
-change of keys, its certificate would be refused, and it could not learn what has changed.
+The node uses TLS if the members support it, but presents no certificate. If the key was rotated
+while the node was down, its old certificate would be refused, and the node could never learn about
+the change.
 """
 
 import secrets
@@ -90,7 +92,9 @@ class StartupPeerClient:
         return self._security.seen
 
     async def load_stored_cluster_key(self) -> None:
-        """Load the cluster key from the data directory, unless a key is configured."""
+        """Load the cluster's shared secret key from the data directory, unless the configuration
+        already provides a `cluster-key-file`.
+        """
         path = self._directory.path / KEY_FILE
         if self._key is None and path.exists():
             try:
@@ -106,9 +110,11 @@ class StartupPeerClient:
         return await ask_cluster(url, name=self._name, dial=self._security.dial)
 
     async def fetch_key_after_join(self, prepared: BootstrapResult) -> None:
-        """Fetch the cluster key after a join, and record whether the cluster requires TLS.
+        """After this node has joined a cluster, fetch the cluster's shared secret key from another
+        member. If the cluster requires TLS between members, record that in the data directory.
 
-        Raises BootstrapError if the key is needed to connect to the peers and cannot be fetched.
+        Raises BootstrapError if TLS is required and the key, from which the node's certificate is
+        derived, cannot be fetched.
         """
         if self._key is None and prepared.key_id:
             problem = await self._fetch_key_as_successor(prepared)
@@ -122,7 +128,10 @@ class StartupPeerClient:
 
     @asynccontextmanager
     async def report_errors_to_peers(self, prepared: BootstrapResult) -> AsyncIterator[None]:
-        """Report an error in the block to the other members, so that their status shows it."""
+        """If the `with` block raises a KingbusError during this node's start, send the error to the
+        other members, so that `kingbus status` can show why this node is down. The error is then
+        re-raised.
+        """
         try:
             yield
         except KingbusError as error:
@@ -184,9 +193,10 @@ class StartupPeerClient:
         return problem
 
     async def _fetch_key(self, prepared: BootstrapResult, secret: bytes = b"") -> str:
-        """Fetch the cluster key from a member. Return the reason for a failure, or an empty string.
+        """Fetch the cluster's shared secret key from another member, and store the key on disk.
+        Return "" on success, and otherwise the reason for the failure.
 
-        Several members are tried, because a member may not know this node yet.
+        All members are tried in turn, because some may not know yet that this node has joined.
         """
         assert prepared.expected_membership is not None
         own, hello = prepared.identity.member_id, _build_hello_message(prepared.identity)

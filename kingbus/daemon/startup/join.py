@@ -1,8 +1,8 @@
 """Sends the requests of `kingbus join` and `kingbus leave` to a running cluster's admin API.
 
-A join first checks everything that can be checked locally: the owner of the directory, the
-addresses and the free space. Only then does it send the request, because a member that was added
-and cannot start still counts in majorities. This module must not depend on how a node runs.
+Before a join request is sent, the data directory, the addresses and the free disk space are checked
+locally, because a member that was added but cannot start would still count toward the Raft quorum.
+This module must not depend on how a node runs.
 """
 
 import os
@@ -82,12 +82,12 @@ async def join_unless_member(
     listens: Address,
     key_id: str,
 ) -> Config:
-    """Join the cluster unless this node is a member already, and return the configuration to use.
+    """For `kingbus join`, add this node to the cluster unless its data directory shows that it is
+    already a member. Return the configuration with which to start the node.
 
     `listens` is the already bound address of the peer port. `key_id` identifies the configured
-    cluster key, and is empty if there is none. If the directory has a log, or has joined before,
-    the node is not added again. Raises JoinRefusedError, RestartError, MemberRemovedError, and the
-    errors of the API and of listening.
+    cluster key, and is empty if there is none. Raises JoinRefusedError, RestartError,
+    MemberRemovedError, and errors of the admin API or of opening the port.
     """
     with joining.admin_client:
         if (
@@ -143,7 +143,10 @@ async def join_unless_member(
 async def _check_member_cluster(
     joining: JoinArguments, config: Config, identity: NodeIdentity | None
 ) -> None:
-    """Check that the member given to `join` is in this node's cluster, if that member answers."""
+    """When `kingbus join` is repeated on a node that is already a member, raise JoinRefusedError if
+    the node named by --via belongs to a different cluster. If that node does not answer, only log a
+    warning.
+    """
     try:
         cluster_id = await _run_in_abandonable_thread(joining.cluster_id)
     except AdminApiError as error:
@@ -172,10 +175,12 @@ def check_same_cluster(config: Config, identity: NodeIdentity | None, cluster_id
 
 
 def build_leave_request(config: Config, api: AdminClient) -> RemoveMember:
-    """Build the request that removes this node, and no other member of the same name. Blocks.
+    """Build the admin API request with which `kingbus leave` removes this node. The request
+    includes the member id or peer URL, so that it cannot remove another member with the same name.
+    Blocks.
 
-    Raises JoinRefusedError if `api` belongs to another cluster, or if this node's identity is
-    unknown.
+    Raises JoinRefusedError if `api` belongs to another cluster, or if this node cannot be
+    identified.
     """
     identity = read_identity_file(config.data_dir)
     check_same_cluster(config, identity, fetch_cluster_id(api))
@@ -191,7 +196,10 @@ def build_leave_request(config: Config, api: AdminClient) -> RemoveMember:
 
 
 def _check_can_start(config: Config, directory: DataDirectory) -> None:
-    """Check disk space, listener address and key file before asking to join. Blocks."""
+    """Before this node asks to join a cluster, check that it would be able to start: the disk has
+    enough space, the port for replicas is free, and the cluster key file can be written. Raises an
+    error if not. Blocks.
+    """
     needed = 2 * limit_segment_size(config.reserve_data_size, config.segment_size)
     free = LocalFileSystem().free_bytes(directory.path)
     if free < needed:
@@ -302,11 +310,12 @@ async def _mark_join_attempt(directory: DataDirectory) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def _answering_dial_back(name: str, listens: Address, proof: str) -> AsyncIterator[None]:
-    """Answer on the peer port while the leader connects back to verify this node's address.
+    """During a join request, listen on the peer port and answer the connection with which the
+    leader verifies that this node's address is reachable.
 
-    Afterwards the port is closed, so that a peer which connects before the node runs is refused
-    instead of waiting. The address stays bound by the socket that will listen later, so no other
-    process can take it.
+    The listener is closed afterwards, so that peers which connect before the node runs are refused
+    instead of left waiting. Another socket keeps the address bound, so that no other process can
+    take it.
     """
     opened = listen(listens, what="peer-url")
     listener = trio.SocketListener(trio.socket.from_stdlib_socket(opened))
@@ -330,6 +339,6 @@ async def _answering_dial_back(name: str, listens: Address, proof: str) -> Async
 
 
 async def _run_in_abandonable_thread(function: Any, *arguments: Any) -> Any:
-    # A signal must end the start immediately. It is then unknown whether the cluster received the
-    # request, but repeating it is safe.
+    # Abandon the thread on cancellation, so that Ctrl-C or SIGTERM ends a starting node at once.
+    # The join request may or may not have reached the cluster, but repeating it is safe.
     return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)

@@ -1,6 +1,5 @@
-"""The options of a process: configuration, credentials, and command-line arguments.
-
-Opens nothing but the files of the credentials.
+"""Defines `NodeOptions`, which bundles everything that a node starts with: its configuration,
+credentials and command-line arguments. Building the options reads only the credential files.
 """
 
 import os
@@ -16,7 +15,9 @@ if TYPE_CHECKING:
     from kingbus.daemon.startup.join import JoinArguments
 
 NO_PEER_URL = "http://standalone.invalid:1"
-"""A placeholder for the peer URL of a standalone node, until the start generates a URL."""
+"""A dummy `peer-url` that lets the configuration of a standalone node (`kingbus run --source`) pass
+validation. The node replaces it with a generated URL when it starts.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +39,9 @@ class NodeOptions:
 
 
 class StartRefusedError(KingbusError):
-    """The process cannot run with these options."""
+    """The node refuses to start because of its options or environment, such as an unwritable
+    log-dir or `python -O`.
+    """
 
 
 def options_of(

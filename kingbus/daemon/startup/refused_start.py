@@ -14,9 +14,11 @@ from kingbus.storage.layout import FILES_CREATED_BEFORE_JOINING
 
 
 def prepare_directory_cleanup(path: Path) -> Callable[[], None]:
-    """Return a function that removes the files which opening the data directory creates.
+    """Return a cleanup function for a refused `kingbus join`, which deletes the files and
+    directories that the attempt created under `path`.
 
-    Call `prepare_directory_cleanup` before opening the directory, so that existing files are kept.
+    Call this before opening the data directory: it notes which files already exist, and the cleanup
+    keeps those.
     """
     missing = [each for each in (path, *path.parents) if not each.exists()]
     made = [path / name for name in FILES_CREATED_BEFORE_JOINING if not (path / name).exists()]

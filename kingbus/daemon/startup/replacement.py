@@ -1,7 +1,9 @@
-"""Lets a node with an empty directory rejoin its cluster after `kingbus member replace`.
+"""Lets a node that lost its data rejoin its cluster after an operator has run `kingbus member
+replace`.
 
-The node's configuration is unchanged, and may name no other member. An attempt to start before the
-command may have left files in the directory. This module must not depend on how a node runs.
+The node's configuration may name no other member, so the node waits for an existing member to
+connect and invite it. Files left by a failed start before the replacement are deleted. This module
+must not depend on how a node runs.
 """
 
 import os
@@ -51,10 +53,11 @@ this long for the invitation to join that member's cluster.
 
 
 async def wait_for_invitation(config: Config, listens: Address) -> Config | None:
-    """Wait briefly for an invitation from a cluster that lists this node as a member.
+    """When a node starts with an empty data directory, wait briefly for an existing cluster to
+    connect and invite the node, as happens after `kingbus member replace`.
 
-    Returns the configuration for joining that cluster, or None if there is no such cluster. Raises
-    ExistingClusterDetectedError if members connect to this node but send no invitation.
+    Return the configuration for joining that cluster, or None if no cluster connects. Raises
+    ExistingClusterDetectedError if members connect but send no invitation.
     """
     visitors = InvitationListener(config.name, PeerTls(None))
     with listen(listens, what="peer-url") as opened:
@@ -125,7 +128,10 @@ async def has_only_failed_start_files(
 
 
 def delete_failed_start_files(config: Config, directory: DataDirectory) -> None:
-    """Delete the files that kingbus wrote for the directory's member, and nothing else. Blocks."""
+    """Delete the files that a failed start left in the data directory, so that the node can rejoin
+    after `kingbus member replace`. Only files that kingbus itself creates are deleted, and a
+    configured `cluster-key-file` is kept. Blocks.
+    """
     try:
         for name in FILES_CREATED_AS_MEMBER:
             path = directory.path / name
@@ -155,8 +161,9 @@ def rejoin_instructions(config: Config) -> str:
     then = f"empty {config.data_dir} and start it again"
     labels = address.host.split(".")
     if "KUBERNETES_SERVICE_HOST" in os.environ and labels[3:4] == ["svc"]:
-        # Advise deleting the volume, because files cannot be deleted in a pod that does not start.
-        # The names follow conf/kubernetes.yaml.
+        # On Kubernetes, advise deleting the pod's volume instead of emptying the data directory,
+        # because nobody can delete files in a pod that does not start. The resource names match
+        # conf/kubernetes.yaml.
         pod, _, namespace = labels[:3]
         then = f"give it an empty volume: kubectl -n {namespace} delete pvc/data-{pod} pod/{pod}"
     command = f"kingbus member replace {format_shell_arguments(config.name, peer_url=url)}"

@@ -18,8 +18,8 @@ _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 class ShutdownRequest:
-    """The request to stop the node. It sets `requested`, and cancels a start that is in
-    progress.
+    """Signals that the node process should shut down, for example after SIGTERM. Calling `request`
+    sets the trio event `requested`, and cancels the node's startup if that is still in progress.
     """
 
     def __init__(self) -> None:
@@ -29,19 +29,22 @@ class ShutdownRequest:
 
     @contextmanager
     def handle_signals_outside_loop(self) -> Iterator[None]:
-        """Handle the stop signals while the event loop is not running.
+        """Handle SIGTERM and SIGINT before and after the trio event loop runs.
 
-        An early signal is remembered. A second signal at the end must not turn a clean stop into a
-        death by signal.
+        A signal that arrives before the loop starts is remembered, and stops the node later. After
+        the loop has ended, both signals are ignored, so that a second signal cannot kill a process
+        that is already exiting cleanly.
         """
         for number in _STOP_SIGNALS:
             signal.signal(number, self._remember_stop_signal)
-        # Ignore SIGHUP during the start, because the password files have just been read.
+        # Ignore SIGHUP during startup. That signal asks the node to reload its password files, and
+        # startup reads those files anyway.
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
         try:
             yield
         finally:
-            # On exit the interpreter restores default handlers, but leaves ignored signals alone.
+            # Ignore SIGTERM and SIGINT from now on. While Python exits, it resets custom handlers
+            # to the default, which would kill the process, but ignored signals stay ignored.
             for number in _STOP_SIGNALS:
                 signal.signal(number, signal.SIG_IGN)
 
@@ -61,7 +64,9 @@ class ShutdownRequest:
         return self._starting
 
     async def catch_signals(self, *, task_status: trio.TaskStatus[None]) -> None:
-        """Request the stop on SIGTERM and SIGINT, until cancelled."""
+        """Wait for SIGTERM and SIGINT, and ask the node to shut down when either arrives. Runs
+        until cancelled.
+        """
         with trio.open_signal_receiver(*_STOP_SIGNALS) as signals:
             task_status.started()
             if self._noted:

@@ -1,7 +1,8 @@
-"""Binds the node's addresses before anything is written, so that a port in use changes nothing.
+"""Binds a starting node's peer, admin API and metrics ports before anything is written to disk, so
+that a "port in use" error leaves the data directory unchanged.
 
-This module must not depend on what is served on the sockets. Listeners for replicas open and close
-while the node runs; this module only checks whether the first listener can open.
+This module must not depend on what is served on the sockets. The MySQL ports for replicas open and
+close while the node runs, so this module only checks that the first such port is free.
 """
 
 import socket
@@ -17,7 +18,9 @@ from kingbus.storage.directory import read_identity_file
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sockets:
-    """The node's bound sockets. `peer` does not listen yet, and is None for a standalone node."""
+    """The bound TCP sockets of a node: `peer` for other cluster members, `admin` for the admin API
+    and `metrics` for Prometheus. `peer` does not listen yet, and is None for a standalone node.
+    """
 
     peer: socket.socket | None
     admin: socket.socket
@@ -72,10 +75,11 @@ def open_sockets(options: NodeOptions, stack: ExitStack) -> Sockets:
 
 
 async def check_replica_port_is_free(options: NodeOptions) -> None:
-    """Raise ListenError if a new node could not listen at the configured address for replicas.
+    """Raise ListenError if the port on which this node will serve MySQL replicas cannot be opened.
 
-    Otherwise the node would end right after it has created its directory and joined its cluster. An
-    existing node uses the address in its log, unless it is standalone.
+    Without this early check, a new node would fail only after it had created its data directory and
+    joined the cluster. An existing cluster member is not checked, because it takes the address from
+    its Raft log; a standalone node is always checked.
     """
     config = options.config
     if config.server is None or config.server.addr is None:

@@ -1,8 +1,10 @@
-"""Opens a node's data directory, and loads the node's identity, log and relay state.
+"""Opens a starting node's data directory, and loads the node's identity, its Raft log and the state
+of its stored binlogs.
 
-This module sets the order of these steps (see `node_process`). It also keeps two files in the
-directory: the generated peer URL of a standalone node, and the peer URL that replaces a wildcard
-address. It must not depend on the objects and tasks of a running node.
+This module sets the order of these steps (see `node_process`). It also writes two files in the
+directory: one with the generated peer URL of a standalone node, and one with the real peer URL of a
+node whose `peer-url` is a wildcard address. It must not depend on the objects and tasks of a
+running node.
 """
 
 import random
@@ -101,9 +103,13 @@ class OpenedNode:
     happens if the cluster key was rotated while this node was down.
     """
     ask_for_membership: ClusterQuery
-    """A function that asks the member at a URL about its cluster."""
+    """A function that takes the peer URL of another cluster member, and fetches that member's view
+    of the cluster membership.
+    """
     database_damage: str = ""
-    """The damage that this start found in the database, or an empty string."""
+    """A description of the corruption that was found in the node's index database during startup,
+    or an empty string if the database was intact.
+    """
     uses_damaged_database: bool = False
     """Whether the node keeps using its damaged index database, because the local Raft log no longer
     has the entries needed to rebuild the database.
@@ -113,9 +119,11 @@ class OpenedNode:
 async def open_node(
     options: NodeOptions, runner: BlockingCallRunner, stack: ExitStack
 ) -> OpenedNode:
-    """Open the node's data directory, and register the cleanup on `stack`. Raises a KingbusError.
+    """Open a starting node's data directory, index database and Raft log, and register their
+    closing on `stack`. Raises a KingbusError on failure.
 
-    A damaged database is rebuilt if the log still has all the entries that are needed.
+    A corrupt index database is rebuilt from the Raft log, if that log still has all the entries
+    needed.
     """
     mark, damage = options.config.data_dir / STATE_DIRECTORY / DAMAGE_MARKER_FILE, ""
     if mark.exists():
@@ -136,9 +144,11 @@ async def open_node(
 
 
 def put_database_aside(data_dir: Path, problem: str) -> bool:
-    """Move a damaged database aside if the next start can do without it, and return whether so.
+    """Rename a corrupt index database so that startup creates a new database, and return whether it
+    was renamed.
 
-    That is the case if the log can rebuild the database, or if the directory was never used.
+    The database is left in place unless it can be rebuilt from the Raft log, or the data directory
+    was never used.
     """
     with DataDirectory.open_existing(data_dir) as directory:
         is_unused = directory.identity is None and not directory.log_path.exists()
@@ -265,7 +275,11 @@ async def _open_node(
 def _load_configured_cluster_key(
     options: NodeOptions, directory: DataDirectory
 ) -> ClusterSecret | None:
-    """Load the key from cluster-key-file. A node that joins with a token may have no key yet."""
+    """Load the cluster's shared secret key from the file named by `cluster-key-file`.
+
+    Return None if the option is not set, or if the file does not exist yet on a new node that will
+    receive the key by joining with a token.
+    """
     file, joining = options.config.cluster_key_file, options.join_arguments
     if file is None:
         return None
@@ -293,8 +307,9 @@ def _open_archive(options: NodeOptions) -> "EncryptingStore":
 async def _join_if_requested(
     options: NodeOptions, directory: DataDirectory, key_id: str
 ) -> NodeOptions:
-    """Join the cluster if requested, and return the options with the cluster's view of this
-    node.
+    """If the node was started by `kingbus join`, ask the cluster to add the node as a member.
+    Return `options` with the configuration that results from joining, or unchanged for any other
+    start.
     """
     if options.join_arguments is None:
         return options
@@ -392,9 +407,11 @@ def _segment_bytes(config: Config) -> int:
 def _resolve_wildcard_peer_url(
     options: NodeOptions, directory: DataDirectory, database: StateStore
 ) -> NodeOptions:
-    """Replace a wildcard in peer-url by the URL that the cluster knows. Blocks.
+    """Return `options` with a wildcard `peer-url` (such as 0.0.0.0) replaced by the URL under which
+    the other members know this node. Does blocking file I/O.
 
-    After a join, the URL is kept in a file until this node applies the membership that contains it.
+    After a join, the real URL is saved in a file, because the node's own copy of the member list
+    does not contain the URL yet.
     """
     config, file = options.config, directory.path / PEER_URL_FILE
     if options.peer_listen_address is None or not options.peer_listen_address.is_wildcard:
@@ -418,9 +435,11 @@ def _resolve_wildcard_peer_url(
 def _bootstrap_config(
     options: NodeOptions, directory: DataDirectory, key_id: str
 ) -> BootstrapConfig:
-    """Build the configuration from which the node decides how to bootstrap.
+    """Build the settings (name, peer URL and initial members) from which a starting node decides
+    whether to create a cluster, join a cluster or restart.
 
-    Blocks, because the directory stores the generated peer URL of a standalone node.
+    Does blocking file I/O for a standalone node, whose generated peer URL is stored in the data
+    directory.
     """
     config = options.config
     if not options.standalone:
@@ -436,7 +455,8 @@ def _bootstrap_config(
     name = identity.name if identity is not None else config.name
     file = directory.path / STANDALONE_PEER_URL_FILE
     if not file.exists():
-        # Use a random URL, or nodes on hosts with the same name would get the same cluster id.
+        # Generate a random peer URL, because the cluster id is derived from that URL. Otherwise,
+        # standalone nodes on hosts with the same name would get the same cluster id.
         url = f"http://{random.SystemRandom().randbytes(8).hex()}.standalone.invalid:1"
         directory.write_file(STANDALONE_PEER_URL_FILE, (url + "\n").encode())
     url = file.read_text(encoding="ascii").strip()

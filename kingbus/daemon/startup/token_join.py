@@ -1,9 +1,10 @@
-"""Joins a cluster with a token: a member adds this node over TLS, and sends the cluster key.
+"""Lets a new node join a cluster with a join token: an existing member adds the node over TLS, and
+sends it the cluster's secret key.
 
-The admin API, which may use plain HTTP, only provides the cluster's certificate authority and the
-members' peer URLs. The token's fingerprint verifies the authority, and the authority verifies the
-member that is dialled. Only then is the token's secret sent. This module must not depend on what a
-node checks before it joins.
+The admin API, which may use plain HTTP, only provides the cluster's CA certificate and the members'
+peer URLs. The node checks that CA against the fingerprint in the token, and the member's
+certificate against the CA. Only then does it send the token's secret. This module must not depend
+on what a node checks before it joins.
 """
 
 import json
@@ -41,17 +42,21 @@ _log = log.get_logger("daemon")
 # limit for a membership change.
 ADMISSION_SECONDS_MAX: Final = 40.0
 ADMISSION_ROUNDS_MAX: Final = 3
-"""The maximum number of times that each member is asked to admit this node."""
+"""How many times a joining node sends its join request to each existing cluster member before it
+gives up.
+"""
 ADMISSION_RETRY_SECONDS: Final = 0.1
 OWN_TOKEN_TTL_SECONDS: Final = 600
 _TOKENS_UNSUPPORTED_STATUSES: Final = frozenset({404, 405, 409, 503})
-"""The HTTP statuses of a member that cannot create a join token: it has no TLS, or it or its leader
-runs an earlier version.
+"""The HTTP statuses with which the admin API signals that it cannot create a join token, because
+the member uses no TLS, or because the member or the leader runs an older kingbus version.
 """
 
 
 class AdmissionError(KingbusError):
-    """The cluster did not admit this node. `status` is the answer's status, or 0 if none came."""
+    """This node's request to join a cluster failed. `status` is the HTTP status code of the
+    cluster's refusal, or 0 if no reply arrived.
+    """
 
     def __init__(self, message: str, *, status: int = 0, hint: str = "") -> None:
         super().__init__(message, hint=hint)
@@ -60,9 +65,10 @@ class AdmissionError(KingbusError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinDiscoveryReply:
-    """The admin API's answer to a node with a join token.
+    """The admin API's reply to a node that wants to join with a token: the cluster's id, its CA
+    certificate and the members' peer URLs.
 
-    `address` is the joining node's address, as the admin API sees it.
+    `address` is the joining node's own network address, as the admin API sees it.
     """
 
     cluster_id: int
@@ -76,9 +82,10 @@ class JoinDiscoveryReply:
 
     @classmethod
     def fetch_from_admin_api(cls, api: AdminClient, token: TokenText) -> Self:
-        """Ask the admin API for the cluster's CA and peer URLs, which are not verified yet.
+        """Fetch the CA certificate and the members' peer URLs of the cluster that this node wants
+        to join. The caller must still check the result against the join token with `verified`.
 
-        Blocks. Raises AdminApiError.
+        Makes a blocking HTTP request, and raises AdminApiError if that fails.
         """
         reply = api.post_join({"id": token.id})
         try:
@@ -132,10 +139,11 @@ class Admission:
 
 
 def create_own_token(api: AdminClient) -> TokenText | None:
-    """Create a join token for this node, with the credentials of `api`. Blocks.
+    """Create a token with which this node can join the cluster, using the admin API login of `api`.
+    Makes a blocking HTTP request, and raises AdminApiError if that fails.
 
-    Returns None if the cluster accepts no tokens, because it runs an earlier version or its members
-    use no TLS. Raises AdminApiError.
+    Return None if the cluster does not support join tokens, because it runs an older kingbus
+    version or its members use no TLS.
     """
     secret = new_secret()
     request: CreateToken = {"ttl": OWN_TOKEN_TTL_SECONDS, "secret_hash": hash_of(secret)}
@@ -151,9 +159,10 @@ def create_own_token(api: AdminClient) -> TokenText | None:
 async def ask_for_admission(
     introduction: JoinDiscoveryReply, token: TokenText, member: Mapping[str, object]
 ) -> Admission:
-    """Have the cluster add this node; `member` is what `POST /members` takes.
+    """Send a join request with `token` to the cluster's members in turn, until a member answers.
+    `member` describes this node, in the format of the admin API's `POST /members`.
 
-    Raises AdmissionError with the cluster's reason, or if no member can be reached.
+    Raises AdmissionError if the cluster refuses the node, or if no member can be reached.
     """
     body = json.dumps({"secret": token.secret.reveal(), "member": member}).encode()
     member_only = _members_only_dial(introduction)
@@ -194,7 +203,9 @@ async def ask_for_admission(
 
 
 def _members_only_dial(introduction: JoinDiscoveryReply) -> Dial:
-    """Return a dial function that connects only to members of this cluster, and always over TLS."""
+    """Return a function that opens a TLS connection to a peer URL, and fails unless the server's
+    certificate belongs to a member of the cluster being joined.
+    """
     context = client_context(introduction.authority_pem)
 
     async def dial_member(

@@ -1,1 +1,3 @@
-"""The certificates of a running node: for members, replicas and the admin API."""
+"""Manages a running node's TLS certificates, which secure connections between cluster members, from
+MySQL replicas, and to the admin API.
+"""

@@ -1,8 +1,9 @@
-"""Provides the TLS certificate of the admin API and the metrics, from files or from the cluster.
+"""Provides the TLS server certificate for a node's admin API and metrics endpoint. The certificate
+comes from configured files, or from the cluster's built-in certificate authority (CA).
 
-The cluster's certificate authority issues a certificate to each node, for the host of its
-admin-url. A node without the cluster key uses a certificate that nobody can verify, so that probes
-are still answered.
+The built-in CA issues a certificate for the host in each node's `admin-url`. A node that lacks the
+cluster key, from which that CA is derived, uses an unverifiable temporary certificate so that
+health probes still get answers.
 
 Clients are asked for a certificate only if `tls.admin.client-ca` is configured, or if the cluster
 has issued a client certificate that is valid for a login. Otherwise browsers would needlessly ask
@@ -38,7 +39,9 @@ LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 
 class AdminTls:
-    """The TLS configuration of the admin API. New connections use the current `context`."""
+    """Holds the `ssl.SSLContext` of the admin API's HTTPS server in `context`, and replaces that
+    context when certificates change. New connections use the latest context.
+    """
 
     def __init__(
         self,
@@ -71,8 +74,9 @@ class AdminTls:
         self._activate_new_tls_context()
 
     async def refresh(self) -> None:
-        """Reload changed certificate files of the admin API, and renew a cluster-issued certificate
-        that expires soon or whose authority has changed.
+        """Reload the admin API's certificate files if they have changed. If the cluster's own CA
+        issues the certificate instead, renew the certificate when it expires soon or the CA has
+        changed.
         """
         for kept in (self._pair, self._clients):
             if kept is not None:
@@ -94,7 +98,9 @@ class AdminTls:
             self._activate_new_tls_context()
 
     def revoked(self) -> Revocations:
-        """Return the revoked client certificates."""
+        """Return the client certificates that must not log in to the admin API, because the cluster
+        or a configured certificate revocation list has revoked them.
+        """
         lists = self._clients.value.revocation_lists if self._clients is not None else ()
         return self._issuer.revoked().with_revocation_lists(lists)
 
@@ -102,8 +108,8 @@ class AdminTls:
         return lineage != self._issued_by or self._issued.is_due_for_renewal(datetime.now(UTC))
 
     def _context_inputs(self) -> tuple[object, ...]:
-        """Return the objects from which the TLS context is built, so that changes can be
-        detected.
+        """Return the server certificates and client CAs from which the admin API's TLS context is
+        built. `refresh` rebuilds the context when any of these objects changes.
         """
         return (
             self._issued,
@@ -137,7 +143,9 @@ class AdminTls:
         return context
 
     def states(self) -> Iterable[CertificateState]:
-        """Yield the state of the server certificate, and any problem with the client CA file."""
+        """Yield the expiry time and any load error of the admin API's server certificate, and any
+        load error of the `tls.admin.client-ca` file, for status output and metrics.
+        """
         if self._pair is not None:
             pair = self._pair.value
             yield CertificateState(

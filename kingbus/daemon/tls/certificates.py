@@ -1,4 +1,6 @@
-"""All certificates of a node: loads new files, renews certificates, and reports on them."""
+"""Keeps all TLS certificates of a node current: reloads changed certificate files, renews
+certificates that the cluster issues, and reports expiry times and errors.
+"""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -18,13 +20,15 @@ from kingbus.servers.wire.tls import SourceTlsContextCache
 from kingbus.threads import BlockingCallRunner
 
 EXPIRY_WARNING_PERIOD = timedelta(days=14)
-"""How long before its expiry a certificate file causes a warning. Operators must replace files,
-whereas the cluster renews its own certificates.
+"""A node warns when a configured certificate file expires within this period, because the operator
+must replace the file. Certificates that the cluster issues are renewed automatically.
 """
 
 
 class CertificateIssuer(Protocol):
-    """The cluster's own certificate authority."""
+    """The interface to the cluster's built-in certificate authority, which signs TLS certificates
+    for nodes and clients and tracks revocations.
+    """
 
     def authority_lineage(self) -> AuthorityLineage | None:
         """Return the cluster's current certificate authority with its predecessors from earlier key
@@ -37,23 +41,31 @@ class CertificateIssuer(Protocol):
         """
 
     def accepts_certificate_logins(self) -> bool:
-        """Return whether any certificate from this authority is valid for an admin API login."""
+        """Return whether the cluster's built-in CA has issued any client certificate with which an
+        account can log in to the admin API.
+        """
 
 
 class CertificateProvider(Protocol):
-    """The certificates for one purpose, such as the admin API or the peer port."""
+    """The interface of an object that manages the TLS certificates for one kind of connection, such
+    as the admin API or connections between cluster members.
+    """
 
     async def refresh(self) -> None:
         """Load changed certificate files, and renew certificates that expire soon."""
 
     def states(self) -> Iterable[CertificateState]:
-        """Return the state of each certificate in use."""
+        """Return the purpose, file, expiry time and any load error of each TLS certificate that
+        this object manages.
+        """
 
 
 class Certificates:
-    """Refreshes all certificates of the node, and reports on them.
+    """Reloads and renews all TLS certificates of a node, and reports their expiry as warnings and
+    metrics.
 
-    `replicas` returns the certificate's expiry time and the host of each replica.
+    The callback `replicas` returns (certificate expiry as Unix time, host) for each MySQL replica
+    that logged in with a client certificate.
     """
 
     def __init__(
@@ -66,8 +78,8 @@ class Certificates:
         self._replicas = replicas
 
     async def refresh(self) -> None:
-        """Reload or renew all certificates that need it. Raises CertificateError; a retry is
-        safe.
+        """Reload the node's changed TLS certificate files, and renew certificates that expire soon.
+        Raises CertificateError on failure, after which the call can safely be repeated.
         """
         for use in self._uses:
             try:
@@ -78,7 +90,9 @@ class Certificates:
                 raise CertificateError("", f"certificates: {error.strerror or error}") from error
 
     def states(self) -> list[CertificateState]:
-        """Return the state of every certificate in use."""
+        """Return the purpose, file, expiry time and any load error of every TLS certificate that
+        this node uses.
+        """
         return [state for use in self._uses for state in use.states()]
 
     def problems(self) -> Iterator[Problem]:
@@ -141,23 +155,24 @@ class AuthorityFileWriter:
         """
         lineage = self._issuer.authority_lineage()
         if lineage is not None and lineage.former and lineage != self._noted:
-            # Ignore a write error, because a full disk must not stop the node. The next refresh
-            # tries again.
+            # Ignore a failure to write the file that names the current certificate authority,
+            # because a full disk must not stop the node. The next call of `refresh` tries again.
             with suppress(OSError):
                 await self._runner(write_ca_generation_file, self._path, lineage.trust)
                 self._noted = lineage
 
     def states(self) -> Iterable[CertificateState]:
-        """Return no certificate states, because this object only records the cluster's authority in
-        a file and serves no certificate.
+        """Return an empty tuple. The `CertificateProvider` protocol requires this method, but this
+        class has no TLS certificate to report on.
         """
         return ()
 
 
 class SourceCertificates:
-    """The TLS certificates for connections to sources.
+    """Reloads the CA files and client certificates that this node uses to connect to source MySQL
+    servers over TLS.
 
-    `options` returns the TLS options of every channel's source.
+    The callback `options` returns the TLS options for the source of each replication channel.
     """
 
     def __init__(
@@ -168,11 +183,15 @@ class SourceCertificates:
         self._runner = runner
 
     async def refresh(self) -> None:
-        """Reload the certificate files that have changed."""
+        """Reload any changed CA or client certificate files that are used for TLS connections to
+        source MySQL servers.
+        """
         with_files = [tls for tls in self._options() if tls.ca or tls.cert]
         if with_files or self.contexts.states():
             await self._runner(self.contexts.refresh, with_files)
 
     def states(self) -> Iterable[CertificateState]:
-        """Return the state of each client certificate, and of each file that has a problem."""
+        """Return the expiry time of each client certificate used to connect to a source MySQL
+        server, and the error of each TLS file that failed to load.
+        """
         return self.contexts.states()

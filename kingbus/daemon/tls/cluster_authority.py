@@ -12,8 +12,8 @@ from kingbus.security.revocations import Revocations
 
 
 class ClusterAuthority:
-    """Gives the TLS ports access to the cluster's authority. Implements
-    `certificates.CertificateIssuer`.
+    """Gives the admin API and the MySQL listeners access to the cluster's built-in certificate
+    authority and its revoked certificates. Implements `certificates.CertificateIssuer`.
     """
 
     def __init__(
@@ -24,8 +24,9 @@ class ClusterAuthority:
         self._operations = operations
 
     def authority_lineage(self) -> AuthorityLineage | None:
-        """Return the certificate authority and its predecessors, or None without the cluster
-        key.
+        """Return the cluster's current certificate authority (CA) with the CAs from before earlier
+        key rotations. Return None if this node does not yet have the cluster key, from which the CA
+        is derived.
         """
         return self._keys.client_ca_history
 
@@ -34,8 +35,8 @@ class ClusterAuthority:
         return Revocations.from_key_announcement(self._relays.state.cluster_key)
 
     def accepts_certificate_logins(self) -> bool:
-        """Return whether a certificate that the cluster issued can replace an account's
-        password.
+        """Return whether the cluster has issued any client certificate with which an admin API
+        account can log in without a password.
         """
         announced = self._relays.state.cluster_key
         names = [each.name for each in announced.issued] if announced is not None else []

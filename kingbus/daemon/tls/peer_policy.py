@@ -21,18 +21,23 @@ class PeerSecurityComponents(Protocol):
 
     @property
     def keys(self) -> KeyDistribution:
-        """The object that holds and distributes the cluster key."""
+        """The object that holds the cluster's shared secret key, and sends that key to members that
+        lack it.
+        """
 
     @property
     def peer_trust(self) -> PeerCertificateRule:
-        """The object that decides whether members must have certificates."""
+        """The object that decides whether cluster members must present TLS certificates when they
+        connect to each other.
+        """
 
 
 class PeerTlsPolicy:
-    """Gives the TLS layer between members the current cluster key, the trusted authorities, and
-    whether certificates are required.
+    """Tells `PeerTls`, which secures connections between cluster members, the current cluster key,
+    the trusted CAs and whether members must present certificates.
 
-    `first_key` is used until the Raft log has announced the cluster key.
+    `first_key` is the cluster key that was loaded at startup. It is used until the node has learned
+    from the Raft log which key is current.
     """
 
     def __init__(
@@ -42,7 +47,9 @@ class PeerTlsPolicy:
         self._first_key = first_key
 
     def secret(self) -> ClusterSecret | None:
-        """Return the cluster key, or None if this node does not have it yet."""
+        """Return the cluster's shared secret key, from which members derive their TLS certificates,
+        or None if this node has not received the key yet.
+        """
         return self._secrets().keys.secret or self._first_key
 
     def trust(self) -> TrustedAuthorities | None:

@@ -1,9 +1,10 @@
-"""Secures connections between members with TLS. Implements `transport.security.Security`.
+"""Secures connections between cluster members with TLS. Implements `transport.security.Security`.
 
-A member that has the cluster key issues and renews its own certificate. Until it has the key, it
-encrypts without proving its identity. Until certificates are required, any server at a member's
-address is accepted as that member, and members of earlier versions are contacted without TLS. This
-module must not depend on how the key arrives.
+A member issues and renews its own certificate with a CA derived from the cluster key, a secret that
+all members share. A member that lacks the key encrypts without proving its identity. Until the
+cluster makes certificates mandatory, any server at a member's address is accepted as that member,
+and older kingbus versions are contacted without TLS. This module must not depend on how the key
+arrives.
 """
 
 import ssl
@@ -130,8 +131,8 @@ class PeerTls:
                     raise
                 return await dial(url, timeout_seconds=timeout_seconds)
         if self._adopt_newer_authority(connection.shown):
-            # Connect again with a new certificate, because the peer uses a newer authority and no
-            # longer accepts the old one.
+            # The peer's certificate shows that the cluster's CA has been rotated. Reconnect with a
+            # certificate from the new CA, because the peer no longer accepts the old CA.
             await connection.aclose()
             return await self.dial(url, timeout_seconds=timeout_seconds)
         return connection
@@ -203,7 +204,9 @@ class PeerTls:
             self._contexts()
 
     def states(self) -> Iterator[CertificateState]:
-        """Yield the state of the certificates that are used for connections between members."""
+        """Yield the expiry time and any load error of each TLS certificate that this node uses for
+        connections to other cluster members.
+        """
         made = self._made
         if made is not None and made.trust is not None:
             yield CertificateState(certificate_purpose="peer", expires=made.expires)
@@ -232,10 +235,10 @@ class PeerTls:
         return False
 
     def _adopt_newer_authority(self, certificate: bytes) -> bool:
-        """Trust the newer authority of a peer's certificate, if it changed while this node was
-        away.
+        """Switch to a newer cluster CA if another member's `certificate` proves that the cluster
+        key was rotated, for example while this node was down.
 
-        Returns whether the trusted authorities have changed.
+        Return whether the set of trusted CAs has changed.
         """
         trust = self._current_authorities()
         if trust is None or not certificate:
@@ -269,7 +272,9 @@ class PeerCertificateFiles:
     """
 
     async def refresh(self) -> bool:
-        """Reload the certificate files that have changed, and return whether any had."""
+        """Reload the certificate and CA files configured under `tls.peer`, and return whether any
+        file had changed.
+        """
         return await self.runner(self._reload_matching_files)
 
     def _reload_matching_files(self) -> bool:
@@ -291,8 +296,8 @@ class PeerCertificateFiles:
 
         has_changed = refresh_pair()
         if authorities.refresh(lambda new: reason_to_reject_files(new, pair.newest, pair.value)):
-            # Reload the certificate once more, because a new certificate may have been rejected
-            # until its CA file was loaded.
+            # Try the member's certificate file again now that a new CA file is loaded. The old CA
+            # file may have caused a new certificate to be rejected.
             refresh_pair()
             has_changed = True
         if has_changed or self._verification_error != "":
@@ -300,7 +305,9 @@ class PeerCertificateFiles:
         return has_changed
 
     def states(self) -> Iterator[CertificateState]:
-        """Yield the state of the operator's certificate, and any problem with the CA file."""
+        """Yield the expiry time and any error of the certificate configured as `tls.peer.cert`, and
+        any load error of the CA file that verifies other members.
+        """
         pair, problem = self.pair.value, self.pair.problem or self._verification_error or ""
         yield CertificateState(
             certificate_purpose="peer", file=str(pair.cert), expires=pair.expires, problem=problem
@@ -316,7 +323,9 @@ class PeerCertificateFiles:
 
 
 def peer_files(credentials: Credentials, runner: BlockingCallRunner) -> PeerCertificateFiles | None:
-    """Return the configured certificate files for the peer port, or None if there are none."""
+    """Return the certificate and CA files that are configured under `tls.peer` for connections
+    between cluster members, or None unless both are configured.
+    """
     pair, authorities = credentials.peer_pair, credentials.peer_authorities
     if pair is None or authorities is None:
         return None
@@ -371,11 +380,12 @@ class _PeerTlsContexts:
     def describe_identity_mismatch(
         self, certificate: bytes, url: str, hello: peer_pb2.Hello, reply: peer_pb2.HelloReply
     ) -> str:
-        """Return why the server at `url` is not the member that this node meant to reach, or "" if
-        it is.
+        """Check that the TLS server at `url` is the cluster member that this node meant to reach.
+        Return a description of the mismatch, or "" if the identity is right.
 
-        The cluster's own certificates name a member. An operator's certificate names only a host,
-        so the reply has to prove which member is answering.
+        A certificate issued by the cluster contains the member's id. A certificate from
+        `tls.peer.cert` contains only a host name, so `reply` must then carry a signed proof of the
+        member's id.
         """
         if self.trust is None or self.trust.has_issued(certificate):
             return doubt_receiver(hello, MemberCertificateIdentity.from_certificate(certificate))

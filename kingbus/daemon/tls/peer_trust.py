@@ -1,7 +1,8 @@
-"""Decides, once and in the log, that members must present certificates to each other.
+"""Makes TLS certificates mandatory for connections between cluster members, as soon as every member
+has a certificate.
 
-Members announce that they use certificates. Once all of them do, the leader records in the log that
-certificates are required. This module must not depend on sockets.
+Each member records in the Raft log that it uses a certificate. Once all have done so, the leader
+records that certificates are required from then on. This module must not depend on sockets.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator
@@ -97,7 +98,9 @@ class PeerCertificateRule:
         )
 
     def members_lacking_certificates(self) -> list[str]:
-        """Return the names of the members that have no certificate."""
+        """Return the names of the cluster members that have not yet announced a TLS certificate for
+        connections between members.
+        """
         return members_without_certificates(self._view.cluster(), self._view.state())
 
     def problems(self) -> Iterator[Problem]:

@@ -1,4 +1,6 @@
-"""Builds the transport and the Raft driver."""
+"""Constructs a node's Raft components at startup: the network transport to the other cluster
+members, and the `RaftDriver` that runs the consensus algorithm.
+"""
 
 import random
 from functools import partial
@@ -23,7 +25,9 @@ from kingbus.transport.transport import Transport
 
 
 class ConsensusComponents:
-    """The objects that make this node a cluster member: transport, Raft driver and file copying."""
+    """Builds and holds the components that make this node a Raft cluster member: the network
+    transport, the `RaftDriver`, and the services that copy data files to and from other members.
+    """
 
     def __init__(
         self,
@@ -61,8 +65,8 @@ class ConsensusComponents:
             machine=relays,
             transport=self.transport,
             random=generator,
-            # Give Raft its own threads, so that a log write never waits for a thread that a reader
-            # is using.
+            # Give Raft its own thread pool, so that a write to the Raft log never waits for a
+            # thread that is busy reading binlog data.
             runner=BlockingCallRunner(4),
             settings=NodeSettings(
                 heartbeat_seconds=config.heartbeat_interval,

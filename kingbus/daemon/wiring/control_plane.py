@@ -1,4 +1,6 @@
-"""Builds the operations of the admin API, their authentication, HTTP servers and event journal."""
+"""Constructs a node's operator-facing components at startup: the admin API with its authentication,
+the HTTP servers, and the journal of cluster events.
+"""
 
 from functools import partial
 
@@ -154,7 +156,9 @@ class ControlPlane:
         self._register_peer_methods(consensus.transport, security.keys)
 
     async def refresh_metrics(self) -> None:
-        """Set the metrics that are computed when they are scraped."""
+        """Update the Prometheus gauges that are computed on demand. Called for each scrape of the
+        metrics endpoint.
+        """
         await self.problem_gauge.refresh()
         self.gauges.refresh()
 
@@ -204,6 +208,8 @@ def _build_webhook(opened: OpenedNode, consensus: ConsensusComponents) -> Webhoo
 async def _apply_reloaded_credentials(
     keys: KeyDistribution, channels: AllChannelsView, credentials: Credentials
 ) -> list[str]:
-    """Apply reloaded keys and passwords, and return a warning for each unused password."""
+    """Re-read the cluster key file, and pass the reloaded passwords to all replication channels.
+    Return a warning for each password that was not put into use.
+    """
     await keys.reload_key_file()
     return await channels.apply_reloaded_passwords(credentials)

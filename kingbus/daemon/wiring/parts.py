@@ -1,10 +1,10 @@
-"""Builds all objects of a node, in the order in which they depend on each other.
+"""Constructs all components of a node at startup, in dependency order.
 
-Three dependencies point backwards, and each is a `LateBoundReference`:
-
-* The transport needs the cluster key, which arrives over the transport.
-* The purger, the certificates and others cover all channels, and every channel uses them.
-* A channel administers the cluster through the operations, which report on all channels.
+Three dependencies are circular, and are resolved with a `LateBoundReference`:
+* The transport between members needs the cluster key, but that key arrives over the transport.
+* The binlog purger and the certificate managers need all replication channels, but each channel
+  uses them.
+* Each channel calls the admin operations, but those operations report on all channels.
 """
 
 from functools import partial
@@ -37,7 +37,9 @@ from kingbus.threads import BlockingCallRunner
 
 
 class NodeComponents:
-    """All objects of one node."""
+    """Builds and holds all components of a running node: Raft, binlog retention, TLS, the
+    replication channels and the admin API.
+    """
 
     def __init__(
         self,
@@ -162,8 +164,8 @@ class NodeComponents:
         )
 
     def reconcile_steps(self) -> dict[str, ReconcileStep]:
-        """Return, by name, the steps that keep this node and the replicated configuration in
-        sync.
+        """Return the node's recurring maintenance functions by name. A background loop calls each
+        function to keep this node and the cluster's replicated configuration in sync.
         """
         return {
             "cluster key": self._set_up_identity_and_key,
@@ -177,10 +179,11 @@ class NodeComponents:
         }
 
     async def _set_up_identity_and_key(self) -> None:
-        """Choose the random number behind the cluster's server id and UUID, then distribute the
-        cluster key.
+        """Choose the random seed from which the cluster's MySQL server id and UUID are derived,
+        then distribute the cluster's secret key to the members.
 
-        The number comes first, because it cannot be changed once the key is announced.
+        The seed must be chosen first, because it cannot be changed once the key is recorded in the
+        Raft log.
         """
         if await self._identity.step(needs_key=self.security.keys.is_needed):
             await self.security.keys.step()

@@ -1,4 +1,6 @@
-"""Builds the objects that manage the files of all channels: archive, purger and disk accounting."""
+"""Constructs the components that manage a node's stored binlog files: archiving, purging of old
+files, and tracking of disk usage.
+"""
 
 from typing import TYPE_CHECKING
 

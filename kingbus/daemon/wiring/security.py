@@ -1,4 +1,6 @@
-"""Builds the objects that hold the cluster key and the TLS certificates."""
+"""Constructs the components that manage a node's TLS certificates and the secret key that all
+cluster members share.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -32,8 +34,10 @@ from kingbus.threads import BlockingCallRunner
 
 
 class SecurityComponents:
-    """Builds the objects that hold the cluster key and the TLS certificates.
-    `NodeProcess.load_keys` loads their contents later.
+    """Builds and holds the components that manage a node's TLS certificates and the cluster's
+    shared secret key.
+
+    The key itself is read later in startup, by `NodeProcess.load_keys`.
     """
 
     def __init__(

@@ -1,7 +1,8 @@
-"""Finds problems with what replicas have applied, from each replica's own status. This module does
-no I/O.
+"""Health checks that read a replica's SHOW REPLICA STATUS to detect a stopped or lagging SQL
+thread. This module does no I/O.
 
-The replica's status is needed because the relay knows only what it has sent.
+The replica itself must be asked, because kingbus knows only which events it has sent, and not which
+were applied.
 """
 
 from collections.abc import Iterator, Sequence
@@ -35,8 +36,8 @@ class ReplicaStatusRow(Protocol):
 def select_channels_from_relay(
     rows: Sequence[ReplicaStatusRow], report: ClusterHealthReport
 ) -> list[ReplicaStatusRow]:
-    """Select the rows of a replica's status whose source is this relay. Return all rows if none
-    matches.
+    """Return the rows of SHOW REPLICA STATUS whose source UUID or server id is that of this kingbus
+    cluster. Return all rows if none matches.
     """
     sources = receiver_status_by_channel(report).values()
     uuids = {source["syncer_uuid"].lower() for source in sources}

@@ -1,5 +1,7 @@
-"""Finds problems with the archive, except for write errors, which the members report themselves.
-This module does no I/O.
+"""Health checks for the binlog archive (the copy of the binlog files in S3 or a directory): missing
+files, damaged files and upload lag. This module does no I/O.
+
+Upload errors are not checked here, because each cluster member reports its own.
 """
 
 from collections.abc import Iterator
@@ -20,7 +22,9 @@ the source's current binlog file is uploaded every 30 s.
 
 
 def check_archive_contents(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report files that are missing from the archive or damaged."""
+    """Yield a health problem if the binlog archive has damaged files, or lacks files that no later
+    backup makes unnecessary.
+    """
     archive = report["archive"]
     if archive is None:
         return
@@ -44,7 +48,8 @@ def check_archive_lag(report: ClusterHealthReport) -> Iterator[Finding]:
     if archive is None or not archive["files_behind"] or not archive["recoverable_until"]:
         return
     if report["source"].get("status") != "running":
-        # Report no lag while the receiver is not running, because there is nothing new to archive.
+        # Do not report the binlog archive as lagging while kingbus is not replicating from the
+        # source, because there are no new events to upload.
         return
     if any(each["code"] == "archive-behind" for _, each in member_problems(report)):
         return

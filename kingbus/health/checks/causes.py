@@ -35,8 +35,8 @@ the consequence that is shown after the cause.
 
 
 def link_to_causes(report: ClusterHealthReport, findings: Sequence[Finding]) -> list[Finding]:
-    """Return the findings, with `follows` set on each finding that is the consequence of
-    another.
+    """Return a copy of the health problems `findings`, in which each problem that results from
+    another problem has its `follows` field set to that cause.
     """
     links = list(_find_effects_of_lost_leader(report, findings))
     for channel, source in receiver_status_by_channel(report).items():
@@ -130,8 +130,8 @@ def _find_effects_of_source_faults(
 def _find_effects_of_server_faults(
     report: ClusterHealthReport, channel: str, source: SyncerStatusData, findings: Sequence[Finding]
 ) -> Iterator[_CauseAndEffect]:
-    """Link problems that describe the same fault of a database server, such as the server being
-    down and its replica connection being absent.
+    """Yield (consequence, cause, text) links between health problems of the same database server.
+    For example, a replica's missing connection is a consequence of that server being down.
     """
     status, names = report["cluster_status"], replica_names(report)
     absent = status["away"] if status else ()

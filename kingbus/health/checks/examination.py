@@ -51,7 +51,9 @@ _SEVERITIES_WORST_FIRST: Final = ("down", "degraded", "warning")
 
 
 def find_problems(report: ClusterHealthReport, now: float) -> list[Finding]:
-    """Run all checks and return the findings, the worst first. `now` is a Unix time."""
+    """Run all health checks on the cluster's status in `report`, and return the detected problems
+    with the most severe first. `now` is the current Unix time.
+    """
     dated: ClusterHealthReport = {**report, "now": now}
     found = causes.link_to_causes(
         dated, [finding for check in HEALTH_CHECK_FUNCTIONS for finding in check(dated)]

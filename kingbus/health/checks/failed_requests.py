@@ -22,7 +22,8 @@ def check_unreported_sources(report: ClusterHealthReport) -> Iterator[Finding]:
     request that was denied for lack of permission is not reported.
     """
     if not Quorum(report["cluster"]).has_leader:
-        # Report nothing without a leader, because `members.check_majority` reports that cause.
+        # Do not report the source's status as unknown if the cluster has no leader to ask.
+        # `members.check_majority` already reports the missing leader.
         return
     for channel, source in {"": report["source"], **report["named_sources"]}.items():
         if source.get("status") is None and not source.get("forbidden"):
@@ -36,7 +37,9 @@ def check_unreported_sources(report: ClusterHealthReport) -> Iterator[Finding]:
 
 
 def check_failed_api_requests(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report each failed API request other than those for a source's status."""
+    """Yield a health problem for each admin API request that failed while the cluster's status was
+    collected. `check_unreported_sources` covers requests for a source server's status.
+    """
     for path, error in report["failed"].items():
         yield build_finding(
             "request-failed",

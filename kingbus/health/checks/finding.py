@@ -1,5 +1,6 @@
-"""Defines a finding, which is a detected problem with its severity and advice from `health.table`,
-and groups findings for display. This module does no I/O.
+"""Defines `Finding`, one health problem as `kingbus status` and `kingbus doctor` show it, and
+merges related problems for display. Default severities and advice come from `health.table`. This
+module does no I/O.
 """
 
 import re
@@ -53,25 +54,32 @@ class CauseLink(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """One problem of one `subject`: a member, a source, a replica, the archive or the cluster."""
+    """One health problem that `kingbus status` or `kingbus doctor` reports, with its severity,
+    cause and remedy. `subject` names what is affected: a cluster member, a source server, a
+    replica, the binlog archive or the whole cluster.
+    """
 
     code: str
     severity: Severity
     breaks_functionality: bool
     subject: str
     problem: str
-    """The description of what is wrong, worded to follow the name of the affected node or
-    server.
+    """The description of the health problem without the name of the affected node or server, such
+    as "it is down". Output prints `subject` before this text.
     """
     text: str
-    """The affected node or server and its problem, as one complete sentence."""
+    """The one-line description of the health problem including the affected node or server, by
+    default in the form "subject: problem".
+    """
     cause: str
     action: str
     """The short remedy that `kingbus status` prints for this problem: a complete command or one
     sentence.
     """
     advice: str
-    """The longer instructions that `kingbus doctor` prints after "to do"."""
+    """The detailed instructions for fixing this health problem, which `kingbus doctor` prints under
+    the label "to do".
+    """
     headline: str = ""
     """The short description of this problem for the first line of `kingbus status`. If it is empty,
     that line uses `text`.
@@ -97,8 +105,8 @@ class Finding:
         return BROKEN if self.breaks_functionality else WARNING
 
     def to_json_problem(self) -> dict[str, str]:
-        """Convert the finding to an entry of the JSON list `problems`, whose keys are a released
-        interface.
+        """Convert this health problem to a dict for the `problems` list in JSON status output.
+        Users' scripts depend on the keys, so they must not change.
         """
         keys = ("code", "severity", "subject", "text", "action")
         return {key: getattr(self, key) for key in keys}
@@ -134,8 +142,8 @@ class Finding:
         def completed(command: str) -> str:
             try:
                 return complete(command)
-            # Leave a command unchanged if it cannot be parsed, because its text may come from
-            # another node.
+            # If a suggested command cannot be split into shell words, leave it without the added
+            # options. The text may come from another node, so it may be malformed.
             except (ValueError, IndexError):
                 return command
 
@@ -247,7 +255,9 @@ def _merge_effect_into_cause(cause: Finding, consequence: Finding) -> Finding:
 
 
 def merge_identical_problems(findings: Iterable[Finding]) -> list[Finding]:
-    """Merge the findings of all subjects that have the same problem into one entry."""
+    """Merge health problems that differ only in the affected node or replica into a single problem
+    that names all of them, to shorten the output.
+    """
     alike: dict[tuple[str, ...], list[Finding]] = {}
     for found in findings:
         own = found.problem, found.cause, found.action, found.advice
@@ -285,8 +295,8 @@ def _merge_findings(some: Sequence[Finding]) -> Finding:
 
 
 def iter_member_measurements(report: ClusterHealthReport) -> Iterator[tuple[str, MeasuresData]]:
-    """Yield each member's name with its measurements. Members of earlier versions report no
-    measurements.
+    """Yield each cluster member's name with its resource measurements, such as free disk space and
+    open files. Members whose older kingbus version reports no measurements are skipped.
     """
     status = report["cluster_status"]
     for member in status["members"] if status else ():
@@ -305,7 +315,7 @@ def sort_by_severity(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def worst_finding_level(findings: Iterable[Finding]) -> str:
-    """Return the overall `status` for `doctor --json`: the worst level among the findings, or OK if
-    there are none.
+    """Return the overall `status` for `kingbus doctor --json`: BROKEN or WARNING according to the
+    worst health problem, or OK if there are no problems.
     """
     return max((found.level for found in findings), key=EXIT_CODES.__getitem__, default=OK)

@@ -1,5 +1,5 @@
-"""Finds problems with the machines of the cluster's nodes: disks, reserved disk space and open
-files. This module does no I/O.
+"""Health checks for the resources of each cluster node: free disk space, disk latency, the size of
+`reserve-data-size`, and open files. This module does no I/O.
 """
 
 from collections.abc import Iterator
@@ -12,13 +12,17 @@ from kingbus.health.summary import LAG_WARNING_SECONDS, format_duration_rounded_
 from kingbus.inputs.units import format_size
 
 SLOW_WRITE_SECONDS: Final = 0.5
-"""The write time above which a disk counts as slow, because the member's Raft heartbeats may then
-be late. etcd warns at the same value.
+"""A member's disk is reported as slow if writes to its Raft log take longer than this, because Raft
+heartbeats may then be late. etcd warns at the same value.
 """
 RESERVE_SIZE_SAFETY_FACTOR: Final = 1.25
-"""The safety factor on the source's write rate when a larger `reserve-data-size` is advised."""
+"""When a health check recommends a larger `reserve-data-size` (the disk space for binlogs), it
+multiplies the size needed at the source's current write rate by this factor.
+"""
 OPEN_FILES_WARNING_RATIO: Final = 0.75
-"""The share of the open-file limit at which a member's ports begin to refuse connections."""
+"""A health warning is raised when a node has used this fraction of its open-file limit, because the
+node is then about to refuse connections.
+"""
 
 
 def _smallest_reserve_data_size(report: ClusterHealthReport) -> tuple[int, str]:
@@ -37,8 +41,8 @@ def _smallest_reserve_data_size(report: ClusterHealthReport) -> tuple[int, str]:
 
 
 def check_disk_space(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report disks that will be full before the log reaches `reserve-data-size`, and so before old
-    files are purged.
+    """Yield a health problem for each member whose disk will fill up before the stored binlogs
+    reach `reserve-data-size`, the size at which old binlog files are purged.
     """
     reserve, described = _smallest_reserve_data_size(report)
     for name, measures in iter_member_measurements(report):
@@ -55,11 +59,11 @@ def check_disk_space(report: ClusterHealthReport) -> Iterator[Finding]:
 
 
 def check_retention_time(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report a `reserve-data-size` that holds less history than the time for which replicas may be
-    disconnected.
+    """Warn if `reserve-data-size` is too small to keep binlogs for `retain.replicas-for`, the time
+    for which a replica may stay disconnected, at the source's current write rate.
 
-    The check is skipped while the relay catches up or receives nothing, because the measured rate
-    is not the source's then.
+    The check is skipped if a binlog archive serves older files. It is also skipped while kingbus is
+    stopped or lags behind the source, because the measured write rate is then misleading.
     """
     archive = report["archive"]
     if archive is not None and archive["serving"]:
@@ -99,7 +103,9 @@ def check_retention_time(report: ClusterHealthReport) -> Iterator[Finding]:
 
 
 def check_disk_latency(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report members whose disks sync slowly."""
+    """Yield a health problem for each cluster member whose slowest 1% of Raft log writes take
+    longer than `SLOW_WRITE_SECONDS`.
+    """
     for name, measures in iter_member_measurements(report):
         seconds = measures["write_seconds"]
         if seconds is not None and seconds > SLOW_WRITE_SECONDS:

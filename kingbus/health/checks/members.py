@@ -24,8 +24,9 @@ from kingbus.texts import format_shell_arguments, quote_shell_word
 CLUSTER_SUBJECT_NAME: Final = "cluster"
 MEMBER_LAG_WARNING_BYTES: Final = 64 << 20
 MEMBER_LAG_WARNING_SECONDS: Final = 5
-"""The lag at which a member counts as behind. A healthy member stays well below this and
-`MEMBER_LAG_WARNING_BYTES`, even at full load.
+"""A cluster member is reported as lagging if it is more than this many seconds, or
+`MEMBER_LAG_WARNING_BYTES`, behind the Raft leader. A healthy member stays well below both limits,
+even at full load.
 """
 _RUNNING_NODE_PORT_STATES: Final = frozenset({"led", "answers", "hangs"})
 _WILDCARD_BIND_ADDRESSES: Final = frozenset({"", "0.0.0.0", "::"})  # noqa: S104
@@ -33,7 +34,10 @@ _REPAIR_NETWORK_ADVICE: Final = "repair the network between the members' peer-ur
 
 
 def _members_with_leader(report: ClusterHealthReport) -> list[str]:
-    """List the members that have a leader although this node has none and cannot reach them."""
+    """If the queried node knows no Raft leader, return the names of the members whose admin API
+    says that they do have a leader. A non-empty result means that the queried node is partitioned
+    from the cluster.
+    """
     if Quorum(report["cluster"]).has_leader:
         return []
     return [name for name, port in report.get("admin_ports", {}).items() if port == "led"]
@@ -92,8 +96,8 @@ def check_majority(report: ClusterHealthReport) -> Iterator[Finding]:
 def check_absent_members(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report members that are down, or that run but do not answer."""
     if _members_with_leader(report):
-        # Do not blame the other nodes, because they have a leader and only this node is
-        # disconnected.
+        # Do not report the other members as down. They have a Raft leader, so it is the queried
+        # node that is partitioned from the cluster.
         return
     rows = member_rows(report)
     silent = [each["name"] for each in rows if each["state"] == "no answer"]
@@ -137,8 +141,8 @@ def _advice_for_down_member(
         action = f"check the machine of {name}, and the network to it"
         start = "check its machine and the network to it. If it does not run"
     advice = f"{start}: `kingbus run --config FILE`"
-    # Advise replacing or removing the node only if there is a leader, which membership changes
-    # need.
+    # Suggest `kingbus member replace` or `kingbus member remove` only if the cluster has a leader,
+    # because those commands fail without a leader.
     if quorum.has_leader:
         argument = format_shell_arguments(name)
         advice += (
@@ -149,8 +153,8 @@ def _advice_for_down_member(
 
 
 def check_redundancy(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report a cluster that tolerates no failure, because it has only two voters or was recovered
-    from a single member.
+    """Yield a health problem if the loss of one more node would stop the cluster, because it has
+    only two Raft voters or was rebuilt from a single surviving member.
     """
     quorum, status = Quorum(report["cluster"]), report["cluster_status"]
     recovered = [pair for pair in member_problems(report) if pair[1]["code"] == "no-redundancy"]
@@ -182,8 +186,8 @@ def check_redundancy(report: ClusterHealthReport) -> Iterator[Finding]:
 
 
 def _advice_to_promote_learner(report: ClusterHealthReport, quorum: Quorum) -> str:
-    """Return the advice for turning one of the learners into a voter, or "" if no learner can
-    become a voter.
+    """Return advice on how to restore fault tolerance by turning a Raft learner (a non-voting
+    member) into a voter, or "" if no learner is available.
     """
     coming = [each["name"] for each in member_rows(report) if each.get("awaits_promotion")]
     learners = [each["name"] for each in report["cluster"] if each["isLearner"]]
@@ -206,8 +210,8 @@ def _advice_to_promote_learner(report: ClusterHealthReport, quorum: Quorum) -> s
 def check_lagging_members(report: ClusterHealthReport) -> Iterator[Finding]:
     """Report members that lag behind the leader by too many bytes or for too long."""
     status, quorum = report["cluster_status"], Quorum(report["cluster"])
-    # Include the queried node itself: while it copies a peer's files, it may not know yet that it
-    # is a member.
+    # Check the queried node separately from the member list. A new node that is still copying its
+    # data from another member may not appear in its own list yet.
     members = [report["node"], *(status["members"] if status else ())]
     late = {each["name"]: problem for each in members if (problem := _describe_lag(each))}
     current = [name for name in quorum.voters if name not in late and name not in quorum.lost]
@@ -238,8 +242,10 @@ def _describe_lag(member: Mapping[str, Any]) -> str:
 
 
 def check_stopped_listeners(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report members that do not listen for replicas, if other members do or if absent replicas
-    have no member to return to.
+    """Yield a health problem for each running member whose MySQL port for replicas is closed.
+
+    Nothing is reported if no member has such a port open, unless disconnected replicas need a
+    member to reconnect to.
     """
     status = report["cluster_status"]
     up = [each for each in status["members"] if each["isUp"]] if status else []
@@ -271,8 +277,9 @@ def check_stopped_listeners(report: ClusterHealthReport) -> Iterator[Finding]:
 
 
 def _suggest_listener(report: ClusterHealthReport, name: str, taken: Sequence[str]) -> str:
-    """Suggest a listener address for a member that follows the pattern of the other members. Return
-    "" if they have no common pattern.
+    """Suggest the host:port on which member `name` should serve MySQL replicas, modelled on the
+    addresses `taken` that the other members use. Return "" if those addresses follow no common
+    pattern.
     """
     try:
         hosts = {

@@ -42,7 +42,9 @@ _CAUSE_AND_ADVICE_BY_REFUSAL: Final = {
         ),
     ),
 }
-"""The cause and the advice for each reason for which the relay refuses a replica."""
+"""Maps each reason for which kingbus rejects a replica with MySQL error 1236 to the (cause, advice)
+texts that `kingbus doctor` prints.
+"""
 _DEFAULT_REFUSAL_TEXTS: Final = (
     "its Last_IO_Error has the reason",
     PROBLEM_KINDS_BY_CODE["replica-does-not-fit"].advice,
@@ -51,7 +53,9 @@ _CUT_OFF_SOON_TEXT: Final = "will be cut off within the hour"
 
 
 def check_refused_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report replicas that the relay refused with error 1236, after which they do not reconnect."""
+    """Yield a health problem for each replica whose binlog request kingbus rejected with MySQL
+    error 1236. Such a replica does not reconnect by itself.
+    """
     status, names = report["cluster_status"], replica_names(report)
     found = [each for each in status["away"] if each.get("refusal")] if status else []
     counts = Counter(_absent_replica_state(report, replica) for replica in found)
@@ -77,7 +81,9 @@ def check_refused_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
 
 
 def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report absent replicas whose last binlog file has been purged and is not in the archive."""
+    """Yield a health problem for each disconnected replica whose last-read binlog file has since
+    been purged, and is not available from the binlog archive either.
+    """
     names = replica_names(report)
     for replica in _absent_replicas(report):
         if _absent_replica_state(report, replica) == "cut off":
@@ -89,8 +95,8 @@ def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
                 plural="are cut off",
                 cause=f"the replica was last attached at {replica['last_seen']}, and the "
                 "relay's binlog files no longer reach back that far",
-                # The replica may have read the file to its end, so advise restarting it before
-                # rebuilding it.
+                # Advise START REPLICA before a rebuild. If the replica had read the purged binlog
+                # file to its end, it can still resume.
                 action=PROBLEM_KINDS_BY_CODE["replica-away"].action,
                 advice="on the replica: `START REPLICA`. If that fails with error 1236, the "
                 "replica lacks purged transactions. Then rebuild it: "
@@ -99,8 +105,8 @@ def check_cut_off_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
 
 
 def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report disconnected replicas that could still resume replication. This is only a warning
-    unless most replicas are disconnected.
+    """Yield a health problem for each disconnected replica whose binlog files are still available,
+    so that it could resume. The severity is only a warning, unless most replicas are disconnected.
     """
     names, most, unlisted = (
         replica_names(report),
@@ -134,7 +140,10 @@ def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[Finding
 def _add_advice_to_move_replica(
     found: Finding, report: ClusterHealthReport, replica: SeenReplicaData
 ) -> Finding:
-    """Add advice on moving a replica that may know only the address of a member that is down."""
+    """If a cluster member is down, extend the health problem `found` of a disconnected replica with
+    advice to point the replica at another member. The replica may be configured with only the dead
+    member's address.
+    """
     down = " or ".join(row["name"] for row in member_rows(report) if row["state"] == "down")
     channel = replica["channel"]
     if not down or (source := receiver_status_by_channel(report).get(channel)) is None:
@@ -151,7 +160,8 @@ def _add_advice_to_move_replica(
     )
     command = add_channel_option(command, channel)
     advice = f"if it knows only {down}, move it: `{command}`. Otherwise, {found.advice}"
-    # Keep this finding from being merged with others, because each replica needs its own command.
+    # Clear `plural` so that this problem is not merged with those of other replicas in the output,
+    # because each replica needs its own command.
     return replace(found, action=command, advice=advice, plural="")
 
 
@@ -177,8 +187,9 @@ def _describe_majority_absence(report: ClusterHealthReport) -> str:
 
 
 def _describe_silent_member_cause(report: ClusterHealthReport) -> str:
-    """Return a further possible cause of a replica's absence: it may be attached to a member that
-    does not answer.
+    """Return a sentence to append to the causes of a disconnected replica: it may in fact be
+    connected to a cluster member that does not answer status requests. Return "" if there is no
+    such member.
     """
     silent = [row["name"] for row in member_rows(report) if row["state"] == "no answer"]
     return (
@@ -203,8 +214,9 @@ def _forget_advice(replica: SeenReplicaData) -> str:
 
 
 def _rebuild_advice(replica: SeenReplicaData) -> str:
-    """Return the advice to rebuild a replica and forget its old UUID, which would otherwise be
-    reported as absent for a day.
+    """Return the advice to rebuild a replica that needs purged binlog files, and to run `kingbus
+    replica forget` if its server_uuid changes. The old UUID would otherwise be reported as
+    disconnected for a day.
     """
     return (
         f"{PROBLEM_KINDS_BY_CODE['replica-cut-off'].action}; if its "
@@ -213,8 +225,8 @@ def _rebuild_advice(replica: SeenReplicaData) -> str:
 
 
 def _absent_replicas(report: ClusterHealthReport) -> list[SeenReplicaData]:
-    """List the disconnected replicas that the relay did not refuse. Those whose binlog files will
-    be purged soonest come first.
+    """List the known replicas that are disconnected, except those that kingbus rejected with error
+    1236. Replicas whose needed binlog files will be purged soonest come first.
     """
     status = report["cluster_status"]
     found = status["away"] if status else ()
@@ -222,7 +234,9 @@ def _absent_replicas(report: ClusterHealthReport) -> list[SeenReplicaData]:
 
 
 def check_lagging_replicas(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report attached replicas that lag in receiving transactions from the relay."""
+    """Yield a health problem for each connected replica that receives transactions more than
+    `LAG_WARNING_SECONDS` after kingbus has received them.
+    """
     names, kind = replica_names(report), PROBLEM_KINDS_BY_CODE["replica-slow"]
     for replica in sorted(attached_replicas(report), key=cut_off_urgency_key):
         if replica_states.state_of_attached_replica(replica) != "lagging":

@@ -26,8 +26,8 @@ from kingbus.mysql.versions import parse_server_version
 from kingbus.problems import CLOCK_SKEW_SECONDS_MAX
 
 PURGE_WARNING_LEAD_SECONDS: Final = 86400
-"""How long in advance to warn that the source will purge transactions that the relay lacks. An
-operator needs time to react, even on a Sunday.
+"""How many seconds in advance to warn that the source server will purge binlogs that kingbus has
+not received yet. A full day leaves an operator time to react, even on a weekend.
 """
 
 _CLOUD_RETENTION_ADVICE: Final = (
@@ -59,7 +59,9 @@ def check_database_servers(report: ClusterHealthReport) -> Iterator[Finding]:
 
 
 def check_receivers(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report sources from which the relay receives nothing."""
+    """Yield a health problem for each source server from which kingbus is not replicating, unless
+    another health check already reports the cause.
+    """
     lacks_room = any(
         problem["code"] in {"disk-full", "reserve-full"} for _, problem in member_problems(report)
     )
@@ -205,8 +207,9 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: str) -> Findi
 
 
 def check_running_sources(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report problems of sources from which the relay is pulling: lag, a wrong role or setting, or
-    inactive semi-sync.
+    """Yield the health problems of source servers from which kingbus is currently replicating:
+    replication lag, a wrong Group Replication role, a harmful server setting, or inactive
+    semi-sync.
     """
     for channel, source in receiver_status_by_channel(report).items():
         if source["status"] == "running":
@@ -241,8 +244,8 @@ def _check_running_source(source: SyncerStatusData, name: str) -> Iterator[Findi
 
 
 def check_source_retention(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report sources that will soon purge transactions that the relay lacks, as of
-    `report["now"]`.
+    """Yield a health problem for each source server whose binlog expiry will soon delete
+    transactions that kingbus has not received yet. `report["now"]` is the current time.
     """
     for channel, source in receiver_status_by_channel(report).items():
         keeps, received = source.get("source_keeps_seconds"), source.get("last_received")
@@ -274,11 +277,12 @@ def check_source_retention(report: ClusterHealthReport) -> Iterator[Finding]:
 
 
 def _advise_longer_retention(source: SyncerStatusData, lacks: float) -> str:
-    """Advise a longer binlog retention: 30 days, or a week more than the relay's lag if that is
+    """Return the advice, usually a SET GLOBAL statement, for making the source server keep its
+    binlogs longer: 30 days, or about a week more than kingbus's lag of `lacks` seconds if that is
     longer.
     """
-    # Refer to the cloud provider's settings, because only a managed server deletes binlog files at
-    # once.
+    # A binlog retention of zero occurs only on managed cloud servers, so point to the provider's
+    # settings instead of suggesting SET GLOBAL.
     if not source.get("source_keeps_seconds"):
         return "raise the binlog retention in the settings of the source's provider"
     days, version = max(30, int(lacks // 86400) + 8), source.get("source_version") or ""
@@ -288,7 +292,9 @@ def _advise_longer_retention(source: SyncerStatusData, lacks: float) -> str:
 
 
 def check_source_clocks(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Report sources whose clock differs from the leader's."""
+    """Yield a health problem for each source server whose clock differs from that of the cluster's
+    leader node by `CLOCK_SKEW_SECONDS_MAX` or more.
+    """
     for channel, source in receiver_status_by_channel(report).items():
         ahead = source.get("clock_difference_seconds") or 0
         if abs(ahead) >= CLOCK_SKEW_SECONDS_MAX:

@@ -1,5 +1,5 @@
-"""Turns the problems that members report about themselves into findings. This module does no
-I/O.
+"""Converts the problems that cluster members report about themselves, such as a full disk, into the
+`Finding` objects that `kingbus status` shows. This module does no I/O.
 """
 
 from collections.abc import Iterator
@@ -24,7 +24,9 @@ _HEADLINE_BY_PROBLEM_CODE: Final = {
 
 
 def member_problems(report: ClusterHealthReport) -> list[tuple[str, ProblemData]]:
-    """List all problems that members have reported, each with the member's name."""
+    """Return (member name, problem) for each problem that a cluster member reports about itself,
+    such as a full disk.
+    """
     status = report["cluster_status"]
     if status is None:
         return [(report["node"]["name"], each) for each in iter_member_problems(report["node"])]
@@ -36,10 +38,12 @@ def member_problems(report: ClusterHealthReport) -> list[tuple[str, ProblemData]
 
 
 def check_member_problems(report: ClusterHealthReport) -> Iterator[Finding]:
-    """Yield one finding for each problem that a member reports."""
+    """Convert the problems that cluster members report about themselves into `Finding` objects,
+    skipping problems that another health check covers.
+    """
     status, found = report["cluster_status"], member_problems(report)
-    # While all known replicas are attached, a refused login comes from an unknown client, which is
-    # only a warning.
+    # If every known replica is connected, a failed replica login must come from some unknown
+    # client. That failure is then reported only as a warning.
     is_stranger = status is not None and bool(status["replicas"]) and not status["away"]
     sources = (report["source"], *report["named_sources"].values())
     is_source_away = any(each.get("status") in {"connecting", "error"} for each in sources)

@@ -38,11 +38,13 @@ def check_server_can_be_moved(
     may_promote: bool,
     stays: bool = False,
 ) -> None:
-    """Raise KingbusError unless the server can safely get the source's transactions from the relay.
+    """Raise KingbusError unless `kingbus instance add` can safely make the inspected server
+    replicate from kingbus.
 
-    `channel` is the replication channel that delivers them now, and `stays` means that this channel
-    needs no change. `again` is the operator's command line, for use in hints. Raises
-    InexactRewindError if the server needs a new copy.
+    `channel` is the replication channel through which the server now gets the source's
+    transactions, if any, and `stays` means that this channel needs no change. `again` is the
+    operator's command line, for use in hints. Raises InexactRewindError if the server must be
+    rebuilt from a new copy of the data.
     """
     if channel is None:
         _check_restored_backup(survey)
@@ -68,8 +70,9 @@ def check_server_can_be_moved(
 
 
 def _check_restored_backup(survey: AttachInspection) -> None:
-    """Refuse a server without a channel for the source's transactions if it is not a copy of the
-    source, or follows a diverged copy.
+    """Check a server that is not replicating the source's transactions, such as a restored backup.
+    Raise an error if it shares no GTID with the source, or if it replicates from a diverged copy of
+    the source.
     """
     facts, known = survey.server_state, survey.source_history.source_gtids
     had = _applied_gtids(survey)
@@ -96,7 +99,9 @@ def _check_restored_backup(survey: AttachInspection) -> None:
 
 
 def _check_strict_mode(survey: AttachInspection) -> None:
-    """Refuse a MariaDB server whose applier is bound to stop because of a local transaction."""
+    """Raise KingbusError if a MariaDB server has `gtid_strict_mode` on and has written local
+    transactions ahead of the source. Its SQL thread would stop at the source's next transaction.
+    """
     facts = survey.server_state
     if (
         survey.has_gtid_strict_mode
@@ -164,7 +169,10 @@ def blocked_applier_error(address: str) -> TemporaryObstacleError:
 
 
 def must_apply_relay_log_first(survey: AttachInspection, channel: Channel | None) -> bool:
-    """Tell whether a channel must apply its whole relay log before it can change to GTIDs."""
+    """Return whether a MariaDB replica must apply its whole relay log before it is switched to GTID
+    replication. That is needed if it replicates by file and position, and its GTID position cannot
+    be determined otherwise.
+    """
     is_by_file = channel is not None and not channel.link.is_by_gtid
     return (
         is_by_file
@@ -203,8 +211,8 @@ def _check_gtids_are_complete(survey: AttachInspection, channel: Channel) -> Non
 
 
 def _check_gtid_domains_differ(survey: AttachInspection) -> None:
-    """Refuse a MariaDB server whose sources share a GTID domain, because the server keeps only one
-    position per domain.
+    """Raise KingbusError if a MariaDB server also replicates from another primary in the same GTID
+    domain as kingbus's source. MariaDB keeps only one replication position per domain.
     """
     domains = MariadbGtidPosition.from_gtid_set(survey.source_history.source_gtids).last.keys()
     for other in (each for each in survey.replication_channels if each.origin is Origin.OTHER):
@@ -246,7 +254,10 @@ def _check_relay_is_current(survey: AttachInspection, channel: Channel | None) -
 
 
 def _check_intermediate_primaries(survey: AttachInspection, channel: Channel) -> None:
-    """Refuse a replica whose intermediate primary filters, delays or adds transactions."""
+    """For a replica that gets the source's transactions through intermediate servers, raise
+    KingbusError if bypassing them would change its data or block them. That is the case if they
+    filter, delay or add transactions, or wait for this replica's semi-sync acknowledgements.
+    """
     address, link = survey.server_state.address, channel.link
     between = [
         each
@@ -299,7 +310,10 @@ def _check_intermediate_primaries(survey: AttachInspection, channel: Channel) ->
 
 
 def _check_no_table_loses_updates(survey: AttachInspection, channel: Channel) -> None:
-    """Refuse a replica whose channel also feeds tables that the relay's source does not have."""
+    """Raise KingbusError if the replica's current upstream server also sends changes to tables that
+    kingbus's source does not have. Those tables would stop being updated once the replica is
+    pointed at kingbus.
+    """
     assert survey.tables is not None, "the caller has checked that"
     assert survey.source_tables is not None, "the caller has checked that"
     gtids, tables = channel.gtids, survey.tables
@@ -323,10 +337,11 @@ def _check_no_table_loses_updates(survey: AttachInspection, channel: Channel) ->
 
 
 def _check_relay_can_send_missing(survey: AttachInspection, channel: Channel | None) -> None:
-    """Refuse the move unless the relay can send every transaction that the server has not applied.
+    """Before a server is pointed at kingbus, raise an error if it still needs transactions that
+    kingbus cannot send, for example because they are purged.
 
-    Transactions in the server's relay log do not count, because a change of source or a restart may
-    discard that log.
+    Transactions in the server's own relay log count as still needed, because changing the source or
+    a restart may discard that log.
     """
     facts, applied = survey.server_state, _applied_gtids(survey)
     if must_apply_relay_log_first(survey, channel):
@@ -381,8 +396,8 @@ def _check_relay_can_send_missing(survey: AttachInspection, channel: Channel | N
 
 
 def _gtid_position_not_in_relay(survey: AttachInspection) -> str:
-    """Return, as text, the part of a MariaDB server's GTID position that the relay would not find
-    in its log.
+    """Return the GTIDs in a MariaDB server's replication position that neither kingbus nor its
+    source has, as comma-separated text. The server could not resume from such a GTID.
     """
     known = survey.source_history.source_gtids.union(survey.relay_state.executed)
     domains, ends = (
@@ -398,8 +413,8 @@ def _gtid_position_not_in_relay(survey: AttachInspection) -> str:
 
 
 def _applied_gtids(survey: AttachInspection) -> GtidSet:
-    """Return the GTIDs that the server counts as applied when it requests transactions from a
-    source.
+    """Return the GTIDs that the server would report as already applied when it connects to a
+    source: its executed GTID set, or on MariaDB its replication position.
     """
     if survey.resume_gtid_position is None:
         return survey.server_state.executed
@@ -411,7 +426,10 @@ def _is_catching_up(channel: Channel) -> bool:
 
 
 def _split_replication_filters(filters: Collection[str]) -> set[tuple[str, str]]:
-    """Split filters into pairs of kind and name, so that two servers' filters can be compared."""
+    """Split replication filters such as `replicate_do_db=a,b` into (option, name) pairs, so that
+    two servers' filters can be compared. `binlog_*` options count as the matching `replicate_*`
+    options.
+    """
     pairs = (each.lower().partition("=") for each in filters)
     return {
         (kind.replace("binlog_", "replicate_"), name)

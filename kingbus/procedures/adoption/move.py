@@ -1,7 +1,8 @@
-"""Points a server's channel at the relay, and back again if a later step fails.
+"""Points a MySQL server's replication channel at kingbus during `kingbus instance add`, and points
+it back at its old source if a later step fails.
 
-The channel is changed in place, because its filters, its delay and the monitoring of the server are
-tied to its name.
+The existing channel is modified instead of replaced, because its filters, its delay and external
+monitoring are tied to the channel's name.
 """
 
 import json
@@ -63,7 +64,9 @@ class ChannelMover:
         return next(found, ReplicaStatus(name=name))
 
     def stop_channel(self, link: ReplicaStatus, thread: str = "") -> None:
-        """Stop a channel, or one of its threads."""
+        """Stop a replication channel, or only its `thread` (IO_THREAD or SQL_THREAD), and register
+        a rollback step that restores the threads' previous state.
+        """
         self._undo.callback(self._restore_threads, link)
         self._run_on_channel(self._dialect.stop_replica_statement, link.name, thread)
 
@@ -72,14 +75,18 @@ class ChannelMover:
         self._run_on_channel(self._dialect.start, link.name)
 
     def halt(self, plan: AttachPlan) -> None:
-        """Stop the replication threads that must not run while the channel is pointed at the relay.
-        The SQL thread keeps running where possible, so that the relay log is kept.
+        """Stop the replica's I/O thread, and its SQL thread if necessary, so that the replication
+        channel can be pointed at kingbus.
+
+        The SQL thread is left running where possible, because changing the source otherwise
+        discards the replica's relay log.
         """
         if plan.channel is None:
             return
         link = plan.channel.link
         deadline = time.monotonic() + LOCK_WAIT_SECONDS_MAX
-        # Wait until no session blocks the applier, because STOP REPLICA would hang on that lock.
+        # Wait until the replica's SQL thread is not blocked by another session's lock, because STOP
+        # REPLICA would otherwise hang.
         while is_applier_waiting_for_lock(self._server, seconds=0):
             if time.monotonic() > deadline:
                 raise blocked_applier_error(self._server.address)
@@ -87,8 +94,9 @@ class ChannelMover:
         self.stop_channel(link, "IO_THREAD")
         if plan.applies_relay_log_first:
             self._wait_for_relay_log_applied(link.name)
-        # Stop the applier only where necessary, because MySQL keeps the relay log, and with it a
-        # delayed replica's backlog, only while the applier runs.
+        # Stop the SQL thread only on MariaDB, or when switching to GTIDs. If it keeps running,
+        # MySQL preserves the relay log across the change of source, which matters for a delayed
+        # replica.
         if self._dialect.is_mariadb or not link.is_by_gtid:
             self._run_on_channel(self._dialect.stop_replica_statement, link.name)
 
@@ -108,8 +116,8 @@ class ChannelMover:
             time.sleep(_POLL_SECONDS)
 
     def set_gtid_slave_pos(self, wanted: MariadbGtidPosition, domains: frozenset[int]) -> None:
-        """Set a MariaDB server's gtid_slave_pos to `wanted` in the relay's GTID `domains`, and keep
-        its position in all other domains.
+        """Set a MariaDB server's `gtid_slave_pos` to `wanted` for the GTID `domains` that kingbus
+        serves, and keep the server's position in all other domains.
         """
 
         def present() -> MariadbGtidPosition:
@@ -139,10 +147,11 @@ class ChannelMover:
     def point_channel_at_relay(
         self, name: str, route: RelayEndpoint, login: tuple[str, str] | None, *, group_name: str
     ) -> None:
-        """Point a stopped or new replication channel at the relay, and start it.
+        """Run CHANGE REPLICATION SOURCE to point the channel `name` at the kingbus node in `route`,
+        start the channel, and register the rollback.
 
-        If the relay's `group_name` is given, a server that supports failover source lists also
-        learns the other nodes.
+        If `group_name` is given and the server supports MySQL's asynchronous connection failover,
+        the channel can also fail over to the other kingbus nodes.
         """
         server, dialect = self._server, self._dialect
         moves = bool(group_name) and dialect.has_source_lists
@@ -213,15 +222,16 @@ class ChannelMover:
     def _replace_source_list(
         self, halted: ReplicaStatus, route: RelayEndpoint, group_name: str
     ) -> None:
-        """Make the relay the only entry in the channel's failover source list. An old entry would
-        lead the channel away from the relay.
+        """Replace the replication channel's list of sources for MySQL's asynchronous connection
+        failover, so that it contains only the kingbus cluster. With an old entry, the replica could
+        fail over to its previous source.
         """
         server, name = self._server, halted.name
         channel = quoted(name)
         listed: list[tuple[object, ...]] = []
         groups: list[tuple[object, ...]] = []
-        # Ignore a refusal, because the MySQL user may lack the privilege to read the failover
-        # lists.
+        # Continue if the server rejects these queries, because the MySQL user may lack the
+        # privilege to read performance_schema's connection failover tables.
         with suppress(ServerRefusedError):
             listed = server.rows(_FAILOVER_SOURCES_QUERY, (name,))
             groups = server.rows(_MANAGED_GROUPS_QUERY, (name,)) if halted.address else []
@@ -252,7 +262,9 @@ class ChannelMover:
         )
 
     def _restore_threads(self, before: ReplicaStatus) -> None:
-        """Start and stop a channel's threads, so that the same ones run as `before`."""
+        """Start or stop a replication channel's I/O and SQL threads so that they match the earlier
+        status `before`. If the switch to kingbus can no longer be rolled back, start both threads.
+        """
         dialect, now = self._dialect, self.channel_status(before.name)
         receives = before.receives != "No" or self.is_final
         applies = before.applies or self.is_final

@@ -1,5 +1,5 @@
-"""Turns the observed state of a server into the list of changes that attach it to the relay. This
-module does no I/O.
+"""Plans the changes with which `kingbus instance add` turns an inspected MySQL server into a
+replica of kingbus. This module does no I/O.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -25,7 +25,9 @@ from kingbus.state.instances import ROLE_FORMER_SOURCE, DatabaseInstance
 
 
 class AttachStep(Enum):
-    """The kinds of changes, in the order in which they are made."""
+    """The steps that `kingbus instance add` can perform to make a MySQL server a replica of
+    kingbus, in execution order.
+    """
 
     REJOIN = auto()
     """Make a former source server read-only, and attach it to the relay as a replica, as `kingbus
@@ -46,8 +48,8 @@ class AttachStep(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdoptionRequest:
-    """The options that the operator gave to `instance add`. `command` is the command line, for use
-    in hints.
+    """The command-line options of `kingbus instance add`. `command` is the command line itself,
+    which error hints quote so that the operator can repeat it.
     """
 
     command: str
@@ -59,12 +61,12 @@ class AdoptionRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AttachPlan:
-    """The changes that attach a server to the relay, each with a description that a dry run prints
-    after "would".
+    """The steps that `kingbus instance add` will perform on a MySQL server. `changes` maps each
+    step to the description that a dry run prints.
 
-    `channel` is the replication channel that delivers the source's transactions now. If there is
-    none, a channel called `name` is created. `tls` holds the settings to add to the channel's own
-    TLS settings.
+    `channel` is the replication channel through which the server now gets the source's
+    transactions. If it is None, a channel called `name` is created. `tls` holds TLS settings to add
+    to the channel.
     """
 
     changes: Mapping[AttachStep, str]
@@ -116,8 +118,8 @@ def plan_attachment(
         if channel
         else choose_unused_channel_name(facts, survey.replication_channels)
     )
-    # Keep the user of a channel that already leads to the relay: that user may be limited to
-    # certain tables, and a new user would not be.
+    # If the channel already replicates from kingbus, keep its replication user. That user may be
+    # restricted to certain tables, and a newly created user would get all tables.
     keeps_login = (
         channel is not None
         and channel.origin is Origin.RELAY
@@ -155,7 +157,9 @@ def plan_attachment(
 def _is_former_source(
     survey: AttachInspection, entry: DatabaseInstance, channel: Channel | None
 ) -> bool:
-    """Tell whether the server has been the source, and has not been a replica since."""
+    """Return whether the server was once kingbus's source, and has not been reattached as a replica
+    since it was replaced.
+    """
     facts = survey.server_state
     if entry.identity == facts.uuid and (entry.awaits_rejoin or entry.role == ROLE_FORMER_SOURCE):
         return True

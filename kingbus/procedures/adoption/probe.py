@@ -1,9 +1,9 @@
-"""Proves that a server can reach the relay, verify its certificate and log in, before the server's
-channel is moved.
+"""Tests that a MySQL server can reach kingbus, verify its TLS certificate and log in, before
+`kingbus instance add` changes the server's replication.
 
-Only the server itself can prove this, so it connects through a temporary replication channel. That
-channel requests a binlog file that does not exist. The channel therefore never gets a transaction,
-even if a killed command leaves it behind and the server starts it after a restart.
+The test must run from the server itself, so it uses a temporary replication channel. That channel
+requests a binlog file that does not exist. So it never receives a transaction, even if an
+interrupted command leaves it behind and a restart starts it.
 """
 
 import time
@@ -45,8 +45,8 @@ _POLL_SECONDS: Final = 0.03
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayEndpoint:
-    """How a server reaches the relay: the node's address, and the TLS settings to add to the
-    channel's own settings.
+    """The address of a kingbus node from which a MySQL server can replicate, and the TLS settings
+    that its replication channel needs in addition to its own.
     """
 
     node_address: Address
@@ -73,7 +73,10 @@ class RelayLoginTest:
         self._listeners = listeners
 
     def list_relay_addresses(self) -> list[Address]:
-        """List the addresses at which a replica may reach the relay, the best first."""
+        """List the kingbus addresses from which a replica could replicate, best first. Addresses
+        given with `--listener` replace the nodes' own. Raises KingbusError if no node accepts
+        replicas.
+        """
         members = attachment.nodes_by_preference(self._relay.sources)
         nodes = [Address(host=each["host"], port=each["port"]) for each in members]
         if not nodes:
@@ -91,15 +94,17 @@ class RelayLoginTest:
         link: ReplicaStatus | None,
         tls: Mapping[str, str],
     ) -> RelayEndpoint:
-        """Find a node at which the server can log in with the options of the channel `link`, plus
-        the settings in `tls`.
+        """Return the first kingbus address at which `server` can log in as a replica, using the
+        options of its replication channel `link` plus the settings `tls`. Raises KingbusError if no
+        address works.
 
-        If a MySQL 5.7 server can have only one channel, the test briefly uses that channel's I/O
-        thread.
+        If the server supports only one replication channel, the test briefly takes over that
+        channel's I/O thread.
         """
         failures: list[str] = []
-        # Collect the addresses that are in use. MariaDB allows only one channel for each source
-        # address, so the test connection must go to another node.
+        # Collect the source addresses that the server's replication channels already use. MariaDB
+        # allows only one channel per source address, so the test login must use a different kingbus
+        # node.
         taken = {each.address: each for each in facts.links if each.name != PROBE_CHANNEL}
         taken = taken if facts.dialect.is_mariadb else {}
         borrowed = "" if facts.has_one_channel else None
@@ -142,7 +147,8 @@ class RelayLoginTest:
         try:
             yield login
         finally:
-            # Ignore a failure to drop the temporary user, because the next run reuses that user.
+            # Ignore a failure to drop the temporary kingbus user for the login test, because the
+            # next `kingbus instance add` reuses that user.
             with suppress(KingbusError):
                 self._relay.drop_user(prefix, facts.server_id)
 
@@ -154,8 +160,8 @@ class RelayLoginTest:
         route: RelayEndpoint,
         login: tuple[str, str],
     ) -> ReplicaStatus:
-        """Make the server connect to the relay once as a replica, and return the resulting replica
-        status.
+        """Make `server` attempt one replication login at the kingbus node in `route`, normally
+        through a temporary channel, and return the resulting SHOW REPLICA STATUS row.
         """
         if facts.has_one_channel and link is not None:
             return self._try_login_on_only_channel(server, facts, link, route, login)
@@ -187,9 +193,11 @@ class RelayLoginTest:
         route: RelayEndpoint,
         login: tuple[str, str],
     ) -> ReplicaStatus:
-        """Try the login with the server's only channel, and point that channel back afterwards.
+        """Test the login at kingbus on a server that supports only one replication channel, by
+        temporarily repointing that channel and then restoring it.
 
-        START SLAVE takes a login without storing it, so the stored password survives.
+        The credentials are passed to START SLAVE, which does not store them, so the channel keeps
+        its own password.
         """
         dialect = facts.dialect
         old = settings.read_channel_options(server, "")
@@ -201,8 +209,9 @@ class RelayLoginTest:
         try:
             server.ask(stop, seconds=STOP_REPLICA_SECONDS_MAX)
             (stopped,) = server.replica_status()
-            # Remember where to resume. If the applier is stopped, MySQL discards the relay log, so
-            # replication must resume at the executed position.
+            # Save the binlog position at which to resume from the old source after the login test.
+            # If the SQL thread is stopped, CHANGE MASTER discards the relay log, so use the
+            # executed position instead of the read position.
             position = stopped.read_until if stopped.applies else stopped.executed_until
             server.ask(
                 dialect.change_source(new if link.is_by_gtid else new | _MISSING_BINLOG_OPTIONS)
@@ -224,7 +233,9 @@ class RelayLoginTest:
     def _wait_for_login_result(
         self, server: Server, facts: DatabaseServerFacts, name: str
     ) -> ReplicaStatus:
-        """Wait until the channel has logged in or has failed, and return its status."""
+        """Poll the replication channel `name` until its test login at kingbus has succeeded, failed
+        or timed out, and return the channel's last status.
+        """
         began, logged_in_at = time.monotonic(), None
         while True:
             link = next(each for each in server.replica_status() if each.name == name)
@@ -243,8 +254,8 @@ class RelayLoginTest:
             time.sleep(_POLL_SECONDS)
 
     def _describe_login_failure(self, facts: DatabaseServerFacts, link: ReplicaStatus) -> str:
-        """Return why a probe's status does not prove a login at this relay, or "" if the login is
-        proven.
+        """Return why the test login failed, judging by the replication channel's status `link`.
+        Return "" if the server has logged in at the right kingbus cluster and channel.
         """
         peer = identify_connected_server(link, is_mariadb=facts.dialect.is_mariadb)
         if peer and peer not in self._relay.state().own:

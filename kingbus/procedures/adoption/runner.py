@@ -1,8 +1,8 @@
-"""Runs `kingbus instance add`: checks the server, proves its login at the relay, and only then
-changes the server.
+"""Runs `kingbus instance add`, which makes an existing MySQL server a replica of kingbus. The
+server is checked and its login is tested before anything is changed.
 
-Every change registers a callback that reverts it. If a step fails or the command is interrupted,
-the callbacks run in reverse order. A repeated run finishes the work of a command that was killed.
+Each change registers a rollback callback. If a step fails or the command is interrupted, the
+callbacks run in reverse order. If the command is killed, running it again finishes the work.
 """
 
 import time
@@ -67,8 +67,8 @@ itself.
 """
 CONNECT_SECONDS_MAX: Final = 30.0
 APPLIER_WATCH_SECONDS: Final = 3.0
-"""How long a newly attached replica is watched for an applier error if it commits no transaction,
-as with a delayed replica.
+"""After pointing a server at kingbus, `kingbus instance add` watches its SQL thread for errors for
+this many seconds, unless the server applies a transaction sooner.
 """
 UNREGISTER_REPLICA_SECONDS_MAX: Final = 10.0
 READ_ONLY_TRIES: Final = 5
@@ -80,8 +80,9 @@ _LOCK_WAIT_TIMEOUT: Final = 1205
 
 
 class InstanceAddRun:
-    """One run of `kingbus instance add`. All methods block and raise KingbusError. `report`
-    receives a line for each step.
+    """Performs one `kingbus instance add`, which makes a MySQL server a replica of kingbus. All
+    methods block, and raise KingbusError on failure. The callback `report` receives a progress line
+    for each step.
     """
 
     def __init__(
@@ -125,7 +126,9 @@ class InstanceAddRun:
                 self._probe.find_working_endpoint(self._server, facts, link, tls)
 
     def run(self, *, is_dry: bool = False) -> None:
-        """Attach and record the server. A dry run only reports the changes that it would make."""
+        """Make the MySQL server a replica of kingbus, and add it to the cluster's list of database
+        servers. With `is_dry`, only report the planned changes.
+        """
         with closing(self._server):
             entry = self._fetch_instance_record()
             with self._adding_advice_to_errors():
@@ -150,8 +153,9 @@ class InstanceAddRun:
 
     @contextmanager
     def _adding_advice_to_errors(self) -> Iterator[None]:
-        """Complete the errors raised in the block: add "Nothing was changed" to a refusal, or the
-        way to rebuild a server that needs a new copy.
+        """Extend the errors raised by the checks in the `with` block. If the server needs a new
+        copy of the data, add instructions for rebuilding it. For other failed checks, append
+        "Nothing was changed".
         """
         try:
             yield
@@ -265,12 +269,13 @@ class InstanceAddRun:
                 self._recheck_missing_tables()
 
     def _recheck_missing_tables(self) -> None:
-        """Let the replica catch up with the source, and refuse it if the tables that seemed to be
-        missing are still missing.
+        """Wait until the replica has caught up with the source, and check again the tables that
+        seemed to be missing or empty on the replica. Raises `_LacksTablesError` if any still are.
         """
         with self._connect_to_source() as source:
             catch_up(self._member, self._server, look(source).executed, self._report)
-            # Reconnect to the source, because the wait may have exceeded its wait_timeout.
+            # Close the connection to the source so that the next query reconnects. Waiting for the
+            # replica to catch up may have taken longer than the source's `wait_timeout`.
             source.close()
             lacking = contents.find_tables_still_missing(self._server, source, self._suspects)
         self._suspects = {}
@@ -293,8 +298,11 @@ class InstanceAddRun:
     def _verify_relay_login(
         self, survey: AttachInspection, planned: AttachPlan, *, is_dry: bool
     ) -> RelayEndpoint | None:
-        """Prove that the server can log in at the relay, and return the route. Return None if the
-        channel needs no change, or a dry run must skip the test.
+        """Test that the MySQL server can log in at kingbus as a replica, and return the node
+        address and TLS settings that worked.
+
+        Return None if the server's replication source will not be changed, or if a dry run skips
+        the test because it would pause replication.
         """
         if planned.changes.keys().isdisjoint({AttachStep.POINT, AttachStep.REJOIN}):
             return None
@@ -319,7 +327,8 @@ class InstanceAddRun:
         return route
 
     def _rejoin_former_source(self, route: RelayEndpoint | None) -> None:
-        # Close the connection to release its named lock, which the rejoin needs.
+        # Close the connection to release the GET_LOCK lock that this command holds on the server.
+        # The `Rejoin` procedure below needs that same lock.
         self._server.close()
         options = replace(self._options, tls=route.tls_settings if route else self._options.tls)
         rejoin = Rejoin(self._member, options, self._report)
@@ -367,7 +376,8 @@ class InstanceAddRun:
         """Revert the changes that a failed `kingbus instance add` has made to the server, and
         return a sentence that describes the server's resulting state.
         """
-        # Reconnect before undoing, because the failure may have interrupted a statement.
+        # Close the connection so that the rollback uses a fresh session, because the failure may
+        # have interrupted a running statement.
         self._server.close()
         try:
             undo.close()
@@ -385,8 +395,9 @@ class InstanceAddRun:
 
     @contextmanager
     def _marking_wiped_if_tables_missing(self) -> Iterator[None]:
-        """Record a known server as having lost its data if the block finds that tables are missing,
-        so that automatic failover never promotes it.
+        """If the `with` block finds that a registered database server lacks tables of the source,
+        mark the server as wiped in the cluster, so that automatic failover never promotes it. The
+        error is re-raised.
         """
         try:
             yield
@@ -396,8 +407,8 @@ class InstanceAddRun:
             raise
 
     def _switch_semi_sync_off(self, facts: DatabaseServerFacts, undo: ExitStack) -> None:
-        """Switch semi-sync off at the server until its next restart. `_make_irreversible_changes`
-        later makes the change permanent.
+        """Disable source-side semi-sync on the new replica, and register the rollback. The setting
+        lasts only until a restart; `_make_irreversible_changes` persists it later.
         """
         if facts.semi_sync is not None and facts.semi_sync.is_enabled:
             undo.callback(
@@ -407,8 +418,10 @@ class InstanceAddRun:
             self._report(f"switched semi-sync off at {self._address}")
 
     def _make_read_only(self, facts: DatabaseServerFacts, undo: ExitStack) -> None:
-        """Make the server read-only without killing any session. Each attempt blocks other writers
-        for at most a second.
+        """Make the new replica read-only without killing any session, and register the rollback.
+
+        The statement must wait for running writes and blocks new writes meanwhile, so each attempt
+        is limited to one second. Raises KingbusError after `READ_ONLY_TRIES` attempts.
         """
         server = self._server
         undo.callback(
@@ -426,7 +439,8 @@ class InstanceAddRun:
             except ServerRefusedError as error:
                 if error.code != _LOCK_WAIT_TIMEOUT:
                     raise
-                # Pause before the next attempt, so that the applier and other writers can proceed.
+                # Pause before trying again to make the server read-only, so that the replication
+                # SQL thread and other blocked writers can proceed.
                 time.sleep(1)
             else:
                 server.ask("SET SESSION lock_wait_timeout = 60")
@@ -473,8 +487,8 @@ class InstanceAddRun:
             self.notes.append(THIRD_PARTY_TOOLS_NOTE)
 
     def _unregister_replica(self, facts: DatabaseServerFacts, move: ChannelMover) -> None:
-        """Remove the replica from the relay's list after its channel was pointed back, so that the
-        relay keeps no files for it.
+        """During a rollback, make kingbus forget this replica, which now replicates from its old
+        source again. Otherwise kingbus would keep binlog files for the replica.
         """
         deadline = time.monotonic() + UNREGISTER_REPLICA_SECONDS_MAX
         while not move.is_final and time.monotonic() < deadline:
@@ -483,7 +497,8 @@ class InstanceAddRun:
                     {"uuid": facts.uuid}, channel=self._options.channel
                 )
             except AdminApiError as error:
-                # Retry while the relay still sees the replica as connected.
+                # Retry after HTTP 409, which means that kingbus still sees the replica as
+                # connected.
                 if error.status == HTTPStatus.CONFLICT:
                     time.sleep(0.5)
                     continue
@@ -500,7 +515,8 @@ class InstanceAddRun:
         )
 
         def drop_created_user() -> None:
-            # Ignore errors during this cleanup, because the relay may be the cause of the failure.
+            # Ignore a failure to drop the new replication user during a rollback. An unreachable
+            # kingbus cluster may be the very reason for the rollback.
             with suppress(KingbusError):
                 if not move.is_final:
                     relay.drop_user(prefix, facts.server_id)
@@ -511,8 +527,8 @@ class InstanceAddRun:
     def _check_and_set_gtid_position(
         self, survey: AttachInspection, planned: AttachPlan, move: ChannelMover
     ) -> None:
-        """Check and set a MariaDB server's GTID position, which is exact only after the channel has
-        stopped.
+        """Determine a MariaDB replica's exact GTID position now that its replication is stopped,
+        repeat the safety checks with that position, and store it in `gtid_slave_pos`.
         """
         channel, known = planned.channel, survey.source_history.source_gtids
         link = move.channel_status(planned.name) if channel else None
@@ -530,7 +546,9 @@ class InstanceAddRun:
         move.set_gtid_slave_pos(position, frozenset(MariadbGtidPosition.from_gtid_set(known).last))
 
     def _await_replication(self, name: str, before: DatabaseServerFacts) -> None:
-        """Wait until the channel receives from the relay, and its applier works."""
+        """Wait until the replication channel `name` is connected to kingbus and its SQL thread runs
+        without errors. Raises KingbusError on a replication error or a timeout.
+        """
         relay, connected_at = self._relay.state(), None
 
         def turn() -> str | None:
@@ -598,7 +616,9 @@ class InstanceAddRun:
         self._report(f"{self._address} is a read-only replica")
 
     def _disable_events(self, facts: DatabaseServerFacts) -> None:
-        """Disable the scheduled events, which MySQL allows only without `super_read_only`."""
+        """Disable the new replica's scheduled events, which should run only on the source. On
+        MySQL, `super_read_only` is turned off meanwhile, because it forbids ALTER EVENT.
+        """
         server = self._server
         with ExitStack() as restore:
             if not facts.dialect.is_mariadb:
@@ -617,4 +637,6 @@ class InstanceAddRun:
 
 
 class _LacksTablesError(KingbusError):
-    """A server that should become a promotion candidate lacks tables of the source."""
+    """A server cannot be added as a failover candidate, because some of the source's tables are
+    missing or empty on that server.
+    """

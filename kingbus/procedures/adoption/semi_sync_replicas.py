@@ -1,9 +1,9 @@
-"""Keeps the channels of a semi-sync replica from breaking each other.
+"""Pauses the other I/O threads of a semi-sync replica while one replication channel is started or
+stopped.
 
-MySQL and MariaDB have one flag for the whole server that says whether events arrive with a
-semi-sync header. Every receiver sets that flag when it starts, and clears it when it stops. Any
-other receiver then misreads its next event, and stops with an error. So while one receiver is
-started or stopped, the others must not run.
+MySQL and MariaDB have a single server-wide flag that says whether incoming events have a semi-sync
+header. Each I/O thread sets that flag when it starts, and clears it when it stops. Any other
+running I/O thread would then misread its next event, and stop with an error.
 """
 
 from collections.abc import Iterator

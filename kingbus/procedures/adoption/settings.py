@@ -18,8 +18,8 @@ from kingbus.servers.server import Server
 ChangeSourceOptions = dict[str, str]
 
 AUTO_FAILOVER_OPTION: Final = "CONNECTION_AUTO_FAILOVER"
-"""The CHANGE REPLICATION SOURCE option with which a channel fails over between the nodes of its
-source list.
+"""The name, without its SOURCE_ prefix, of the CHANGE REPLICATION SOURCE option that makes a MySQL
+replica switch to another listed source when its connection fails.
 """
 
 _TLS_VERIFY_DEFAULT_VERSION: Final = (11, 4)
@@ -40,8 +40,8 @@ _UNQUOTED_OPTION_COLUMNS: Final = {
     "USE_GTID": "using_gtid",
     "HEARTBEAT_PERIOD": "replica_heartbeat_period",
 }
-"""Maps the unquoted connection options to their columns in SHOW REPLICA STATUS.
-`_QUOTED_OPTION_COLUMNS` does the same for quoted options.
+"""Maps each CHANGE REPLICATION SOURCE option whose value is written without quotes to the SHOW
+REPLICA STATUS column that shows its current value.
 """
 _CONNECTION_CONFIG_QUERY: Final = (
     "SELECT * FROM performance_schema.replication_connection_configuration WHERE channel_name = {}"
@@ -56,7 +56,9 @@ _QUOTED_CONFIG_COLUMNS: Final = {
 
 
 def read_channel_options(server: Server, name: str) -> ChangeSourceOptions:
-    """Read the options of a channel, without its password. Empty if there is no such channel."""
+    """Read the connection options of the replication channel `name`, except its password, in the
+    form of CHANGE REPLICATION SOURCE options. Return an empty dict if the channel does not exist.
+    """
     dialect = server.dialect()
     for row in server.ask(dialect.replica_status_statement):
         link = ReplicaStatus.from_status_row(row)
@@ -97,11 +99,11 @@ def read_channel_options(server: Server, name: str) -> ChangeSourceOptions:
 
 
 def read_channel_password(server: Server, name: str) -> str | None:
-    """Read a channel's password as a quoted SQL string. Return None if the server does not keep the
-    password in a readable table.
+    """Read a replication channel's password from `mysql.slave_master_info`, and return it as a
+    quoted SQL string. Return None if that table is unreadable or has no row for the channel.
     """
     query = "SELECT user_password FROM mysql.slave_master_info WHERE channel_name = %s"
-    with suppress(ServerRefusedError):  # MariaDB has no such table
+    with suppress(ServerRefusedError):  # MariaDB has no table mysql.slave_master_info.
         for (password,) in server.rows(query, (name,)):
             return quoted(password or "")
     return None
@@ -116,10 +118,11 @@ def build_relay_options(
     tls: Mapping[str, str],
     moves: bool,
 ) -> ChangeSourceOptions:
-    """Return the options that point a channel with the `old` options at a node of the relay.
+    """Return the CHANGE REPLICATION SOURCE options that point a replication channel, whose current
+    options are `old`, at the kingbus node `node`.
 
-    Without `login`, the channel keeps its user and password. `tls` is added to the channel's TLS
-    settings. If `moves` is set, the channel also fails over to the relay's other nodes.
+    Without `login`, the channel keeps its user and password. `tls` is added to its TLS settings.
+    With `moves`, automatic connection failover to the other kingbus nodes is enabled.
     """
     user, password = login or ("", "")
     options = dialect.replication_source_options(
@@ -127,7 +130,8 @@ def build_relay_options(
     )
     if login is None:
         del options["USER"], options["PASSWORD"]
-    if not old and dialect.is_mariadb:  # MariaDB keeps TLS options after RESET SLAVE ALL
+    # Clear old TLS options, which MariaDB keeps even after RESET SLAVE ALL.
+    if not old and dialect.is_mariadb:
         has_own_defaults = dialect.version >= _TLS_VERIFY_DEFAULT_VERSION
         cleared = {} if has_own_defaults else {"SSL": "0", "SSL_VERIFY_SERVER_CERT": "0"}
         options = cleared | dict.fromkeys(("SSL_CA", "SSL_CERT", "SSL_KEY"), "''") | options
@@ -151,8 +155,8 @@ def build_relay_options(
 def build_rollback_options(
     dialect: Dialect, old: Mapping[str, str], new: Mapping[str, str], position: tuple[str, int]
 ) -> ChangeSourceOptions:
-    """Return the options that revert the `new` options to the `old` values. A channel that
-    replicates by file and position continues at `position`.
+    """Return the CHANGE REPLICATION SOURCE options that undo the `new` options by restoring their
+    `old` values. A channel that replicated by file and position resumes at `position`.
     """
     options = {name: old[name] for name in (*new, "HEARTBEAT_PERIOD") if name in old}
     if AUTO_FAILOVER_OPTION in new:
@@ -164,5 +168,7 @@ def build_rollback_options(
 
 
 def change_source_statement(dialect: Dialect, name: str, options: Mapping[str, str]) -> str:
-    """Write the statement that sets these options of a channel."""
+    """Build the CHANGE REPLICATION SOURCE or CHANGE MASTER statement that sets `options` on the
+    replication channel `name`.
+    """
     return dialect.for_channel(dialect.change_source(options), name)

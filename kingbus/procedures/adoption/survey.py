@@ -1,5 +1,5 @@
-"""Reads all the state on which moving a server under the relay depends. This module changes nothing
-at any server.
+"""Collects the facts that `kingbus instance add` needs about a MySQL server, its replication
+channels, the source and kingbus itself. This module changes nothing on any server.
 """
 
 import time
@@ -37,19 +37,20 @@ from kingbus.servers.server import OperatorAccount, Server
 from kingbus.statements.statement import Table
 
 RELAY_CATCH_UP_SECONDS_MAX: Final = 5.0
-"""How long to wait for the relay to receive transactions that a direct replica of the source
-already has.
+"""How long `kingbus instance add` waits for kingbus to receive transactions that the new replica
+has already received directly from the source.
 """
 _POLL_SECONDS: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AttachInspection:
-    """The observed state of a server, its replication channels and the relay, read in this order.
+    """The facts that `kingbus instance add` has collected about a MySQL server, its replication
+    channels and kingbus, read in that order.
 
-    `foreign` are the server's transactions that neither the relay nor its source has.
-    `relay_purged_gtids` are the transactions that the relay can no longer send. The sets of tables
-    are None if they were not needed or could not be read.
+    `foreign` holds the server's GTIDs that neither kingbus nor its source has. `relay_purged_gtids`
+    holds the GTIDs that kingbus can no longer send. `tables` and `source_tables` are None if they
+    were not needed or could not be read.
     """
 
     server_state: DatabaseServerFacts
@@ -59,13 +60,13 @@ class AttachInspection:
     foreign: GtidSet = field(default_factory=GtidSet)
     relay_purged_gtids: GtidSet = field(default_factory=GtidSet)
     resume_gtid_position: MariadbGtidPosition | None = None
-    """On MariaDB, the GTID position from which the server would continue. None if the position is
-    known only after the relay log has been applied.
+    """The GTID position from which a MariaDB server would resume replication. None on MySQL, and if
+    the position is known only after the server has applied its relay log.
     """
     acknowledges: bool = False
     """Whether the server is a semi-sync replica."""
     has_gtid_strict_mode: bool = False
-    """MariaDB: whether `gtid_strict_mode` is on."""
+    """Whether the server is MariaDB with `gtid_strict_mode` enabled."""
     tables: frozenset[Table] | None = None
     source_tables: frozenset[Table] | None = None
 
@@ -106,8 +107,8 @@ class AttachInspector:
         if facts.dialect.is_mariadb:
             position = self.find_resume_position(server, kept.link if kept else None, known)
             had.update(GtidSet.parse(str(position or "")))
-        # The server may have received transactions from the source a moment before the relay, so
-        # wait for the relay.
+        # Wait briefly for kingbus to catch up, because a server that replicates directly from the
+        # source may have received the newest transactions first.
         relay = self._wait_until_relay_has_gtids(facts, had.filter_by_uuids(known.uuids()), relay)
         status = self._member.api.get_binlog_server_nodes(channel=self._channel)
         purged = GtidSet.parse(status.get("purged_gtid_set", str(relay.purged)))
@@ -137,8 +138,9 @@ class AttachInspector:
     def update_survey_position(
         self, survey: AttachInspection, position: MariadbGtidPosition
     ) -> AttachInspection:
-        """Return the survey updated to the GTID position at which a MariaDB replica has stopped
-        since.
+        """Return a copy of the inspection result `survey` with the exact GTID `position` at which a
+        MariaDB replica was stopped, and with kingbus's current state. Waits briefly for kingbus to
+        reach that position.
         """
         relay = self._wait_until_relay_has_gtids(
             survey.server_state,
@@ -156,8 +158,8 @@ class AttachInspector:
         )
 
     def _read_source_gtids(self, source: Server, relay: RelayState) -> tuple[bool, GtidSet, str]:
-        """Return whether the source answers, the union of its GTIDs and the relay's, and the
-        source's own host name and port.
+        """Return whether the source server is reachable, the GTIDs that the source or kingbus has,
+        and the host and port that the source reports for itself ("" if it is unreachable).
         """
         known = relay.executed.subtract(relay.accepted_lost_gtids)
         try:
@@ -182,10 +184,11 @@ class AttachInspector:
     def find_resume_position(
         self, server: Server, link: ReplicaStatus | None, known: GtidSet
     ) -> MariadbGtidPosition | None:
-        """Find the GTID position from which a MariaDB server must continue; see
-        `AttachInspection.resume_gtid_position`.
+        """Return the GTID position from which a MariaDB server must resume replication at kingbus,
+        or None if the server must first apply its relay log.
 
-        `link` is the server's channel for the source's transactions, if it has such a channel.
+        `link` is the replication channel through which the server now gets the source's
+        transactions, if any. `known` holds the source's GTIDs.
         """
         applied, with_log = _read_mariadb_gtid_positions(server, known)
         if link is not None and not link.is_by_gtid:
@@ -195,11 +198,11 @@ class AttachInspector:
     def _convert_file_position_to_gtid(
         self, link: ReplicaStatus, applied: MariadbGtidPosition, known: GtidSet
     ) -> MariadbGtidPosition | None:
-        """Ask a channel's upstream server to convert the channel's file position to a GTID
-        position.
+        """Convert a MariaDB replica's executed binlog file and position to a GTID position, by
+        calling BINLOG_GTID_POS on the server from which it replicates. Return None if that fails.
 
-        `gtid_slave_pos` cannot be used. Whenever a channel without GTIDs connects, MariaDB sets
-        that variable to the received position, although the applier may be far behind.
+        `gtid_slave_pos` is unreliable here. When a channel without GTIDs connects, MariaDB sets
+        that variable to the received position, although the SQL thread may be far behind.
         """
         with (
             suppress(ServerError),
@@ -219,10 +222,11 @@ class AttachInspector:
 def _read_mariadb_gtid_positions(
     server: Server, known: GtidSet
 ) -> tuple[MariadbGtidPosition, MariadbGtidPosition]:
-    """Read a MariaDB server's position as a replica, and that position advanced by its binary log.
+    """Return two GTID positions of a MariaDB server: its `gtid_slave_pos`, and that position
+    advanced by the GTIDs in its own binlog.
 
-    A former primary or a restored backup has more in its binary log than it has applied. Only the
-    `known` transactions of the source's history count, unlike in `gtid_current_pos`.
+    The two differ on a former primary or a restored backup. Unlike `gtid_current_pos`, the second
+    position counts only binlog GTIDs that are in `known`, the source's history.
     """
     applied, state = server.rows("SELECT @@GLOBAL.gtid_slave_pos, @@GLOBAL.gtid_binlog_state")[0]
     logged = [

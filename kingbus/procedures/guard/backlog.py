@@ -20,14 +20,18 @@ measured.
 
 
 class CatchUpTimeEstimator:
-    """Measures the apply rate of one replica over successive polls."""
+    """Estimates how long a replica needs to apply its relay log, from the rate at which it has
+    applied transactions between successive status polls.
+    """
 
     def __init__(self) -> None:
         self._applied: deque[tuple[float, int]] = deque()
 
     def estimate_catch_up_seconds(self, facts: DatabaseServerFacts, now: float) -> int:
-        """Record a poll of the replica, and estimate the seconds needed to apply its backlog.
-        Return 0 if there is no backlog or no measured rate yet.
+        """Record the replica's status `facts` at the time `now`, and estimate how many seconds it
+        needs to apply the transactions in its relay log.
+
+        Return 0 if nothing is waiting to be applied, or if no apply rate has been measured yet.
         """
         received = facts.executed.copy()
         for link in facts.links:

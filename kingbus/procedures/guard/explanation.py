@@ -1,5 +1,6 @@
-"""Tells the cluster's leader why the failover guard chose a replica for promotion, without delaying
-the promotion.
+"""During an automatic failover, sends the reasons for the choice of the new primary to the
+cluster's leader, which records them in its event journal. A background thread does this, so that
+the promotion is not delayed.
 """
 
 import threading
@@ -15,8 +16,9 @@ from kingbus.procedures.member import ClusterConnection
 
 REASONS_RESEND_SECONDS: Final = 1.0
 ANSWER_SECONDS_MAX: Final = 30.0
-"""The timeout for sending the reasons. It is long because a timeout could make the API client,
-which the promotion shares, switch to another member.
+"""The timeout of the admin API request that reports why a replica was chosen in a failover. It is
+long because a timeout could make the API client, which the running promotion also uses, switch to
+another node.
 """
 
 
@@ -47,8 +49,9 @@ def reporting_candidate_choice(
 
 
 def _send_choice_reasons(member: ClusterConnection, channel: str, body: ExplainChoice) -> bool:
-    """Send the reasons for choosing a failover candidate to the cluster once. Return False if the
-    node or the leader runs a version that does not accept them.
+    """Send one admin API request that reports why a replica was chosen in an automatic failover.
+    Return False if the cluster's kingbus version does not support that request, so that the caller
+    stops repeating it.
     """
     try:
         member.api.post_binlog_syncer_guard_reasons(

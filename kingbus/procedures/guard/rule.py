@@ -299,23 +299,26 @@ def _decide_for_replica(
 
 
 def list_unreachable_channels(facts: DatabaseServerFacts) -> list[ReplicaStatus]:
-    """List the running channels that cannot reach their only source address, and can safely be
-    moved to another node now.
+    """List a replica's replication channels that cannot connect to their source address, and that
+    can safely be pointed at another kingbus node now.
+
+    The list is empty for a server that can switch nodes by itself through MySQL's connection
+    failover.
     """
     dialect = facts.dialect
     if dialect.has_source_lists or facts.backup_lock or facts.is_applier_blocked:
         return []
     links = [each for each in facts.links if each.cannot_connect and each.is_by_gtid]
-    # Skip a MariaDB channel with a backlog, because moving it discards its relay log, whose
-    # transactions the relay may have purged.
+    # Skip a MariaDB channel with unapplied transactions. Changing its source would discard its
+    # relay log, and kingbus may already have purged those transactions.
     return [
         each for each in links if each.applies and not (dialect.is_mariadb and each.has_backlog)
     ]
 
 
 def _were_gtids_reset(before: DatabaseServerFacts, facts: DatabaseServerFacts) -> bool:
-    """Return whether a running server's GTIDs were reset or set by hand, as happens when a dump is
-    loaded.
+    """Return whether a server's GTID set was reset or overwritten between the two polls `before`
+    and `facts`, without a restart. That happens when somebody loads a dump into the server.
     """
     if (before.uuid, before.started) != (facts.uuid, facts.started):
         return False

@@ -36,7 +36,9 @@ from kingbus.texts import escape_and_truncate, without_backticks
 LEADER_REPORT_INTERVAL_SECONDS: Final = 0.2
 ANSWER_SECONDS_MAX: Final = 3.0
 PROMOTION_RETRY_SECONDS: Final = 5.0
-"""The pause before a candidate whose promotion has failed is tried again."""
+"""After the promotion of a replica to source has failed, the failover guard waits this many seconds
+before it tries that replica again.
+"""
 _REJECTED_HTTP_STATUSES: Final = frozenset({400, 401, 403, 404, 405})
 
 
@@ -86,8 +88,8 @@ class FailoverGuard:
         self._unrecorded = list(options.candidates)
         self._view: GuardViewData | None = None
         self._idle_until = 0.0
-        """The monotonic time until which the threads that watch the database servers may act on the
-        cluster state that the leader last sent.
+        """The monotonic time at which the cluster state last received from the leader expires.
+        After that time, the failover guard's polling threads must not change any database server.
         """
         self._lost: tuple[str, float] | None = None
         """The address of the source that has become unreachable, and the monotonic time at which
@@ -160,8 +162,8 @@ class FailoverGuard:
         except AdminApiError as error:
             if self._view is None and error.status in _REJECTED_HTTP_STATUSES:
                 raise
-            # Restart the timer of the source's outage, because the source may return while this
-            # guard cannot reach the relay.
+            # Reset the timer that measures how long the source has been down, because the source
+            # may come back unnoticed while this failover guard cannot reach kingbus.
             self._lost = None
             self._report_if_changed("relay", f"the relay: {error.explain()}")
             self._handle_relay_outage()
@@ -172,8 +174,9 @@ class FailoverGuard:
             time.sleep(POLL_INTERVAL_SECONDS)
 
     def _check_address(self, address: str) -> None:
-        """Raise UnapprovedAddressError unless this guard may log in at `address`. Any thread may
-        call this method.
+        """Raise UnapprovedAddressError unless an administrator has approved the database server
+        `address`, so that the failover guard never sends its password to an unknown host. Any
+        thread may call this method.
         """
         if self._view is None or not self._is_approved(self._view, address):
             raise UnapprovedAddressError(
@@ -194,9 +197,9 @@ class FailoverGuard:
         return address in approved or address in self._options.candidates
 
     def _block_if_source_unapproved(self, view: GuardViewData) -> GuardViewData:
-        """Return the leader's view of the cluster, marked as unable to fail over if no
-        administrator has approved the source's address. The guard could not log in there to make
-        the source read-only.
+        """Return the cluster state `view`, with an obstacle that blocks automatic failover if no
+        administrator has approved the source's address. Without that approval, the failover guard
+        cannot log in to make the old source read-only.
         """
         source = view["source"]
         if view["obstacle"] or not source or self._is_approved(view, source):
@@ -274,8 +277,9 @@ class FailoverGuard:
             )
 
     def _adopt_cluster_state(self, view: GuardViewData) -> None:
-        """Take over the cluster state that the leader has just sent: start a watcher thread for
-        each new database server, and record the configured failover candidates at the relay.
+        """Store the cluster state that the leader has just sent to this failover guard. Start a
+        polling thread for each new database server, and register the `--candidate` servers with the
+        cluster.
         """
         self._view = view
         for entry in self._known_servers_by_address(view).values():
@@ -311,8 +315,9 @@ class FailoverGuard:
                 )
 
     def _known_servers_by_address(self, view: GuardViewData) -> dict[str, DatabaseInstance]:
-        """Return the known database servers by address, including those that cluster nodes of older
-        versions cannot record.
+        """Return the database servers that the failover guard watches, by address. These are the
+        servers registered with the cluster, plus the source, former sources and `--candidate`
+        servers, which older kingbus versions cannot register.
         """
         found = {
             each["address"]: DatabaseInstance.from_api_row(each)
@@ -332,8 +337,8 @@ class FailoverGuard:
         return found
 
     def _run_watcher_thread(self, watcher: ServerWatcher) -> None:
-        """Run one watcher in its own thread. An unexpected exception in this thread ends the
-        guard.
+        """Repeatedly poll one database server and correct its role, until the failover guard stops.
+        This method runs in its own thread, and an unexpected exception here stops the whole guard.
         """
         due_at, last = 0.0, None
         try:
@@ -384,8 +389,8 @@ class FailoverGuard:
         return time.monotonic() - self._lost[1] if self._lost else 0.0
 
     def _judge_candidates(self, view: GuardViewData) -> list[PromotionAssessment]:
-        """Judge whether each known database server could be promoted, and return the results in
-        order of preference.
+        """Assess for each known database server whether it could be promoted to source in a
+        failover. Servers named with `--candidate` come first in the result, in the order given.
         """
         entries, named = self._known_servers_by_address(view), self._options.candidates
         found = [entries.pop(each) for each in named if each in entries]
@@ -417,8 +422,8 @@ class FailoverGuard:
         )
 
     def _assess_failover_readiness(self, view: GuardViewData) -> tuple[str, str]:
-        """Return the candidate that would be promoted now, or else "" and the obstacle to a
-        failover.
+        """Return (address, "") for the replica that an automatic failover would promote now, or
+        ("", reason) if a failover is not possible.
         """
         return rule.assess_failover_readiness(
             view, self._judge_candidates(view), cool_down=self._options.cool_down_seconds
@@ -431,8 +436,8 @@ class FailoverGuard:
         judged: Sequence[PromotionAssessment],
         failed: Sequence[str],
     ) -> ExplainChoice:
-        """Build the request that tells the leader why `chosen` was preferred to the other
-        instances.
+        """Build the admin API request that explains why the failover guard promotes the replica
+        `chosen` instead of the other database servers.
         """
         others = [each for each in judged if each.address != view["source"]]
         excluded = dict.fromkeys(
@@ -498,7 +503,8 @@ class FailoverGuard:
             return
         self._report(f"promoted {address}")
         self._report_notes(promotion.notes)
-        # Run the hook in a thread, so that a hanging hook does not keep the guard from watching.
+        # Run the operator's after-promotion hook in its own thread, so that a hanging hook cannot
+        # block the failover guard's main loop.
         threading.Thread(
             target=self._options.after_promotion_hook, args=(address,), daemon=True
         ).start()
@@ -508,7 +514,9 @@ class FailoverGuard:
             self._report(f"note: {note}")
 
     def _report_if_changed(self, topic: str, text: str) -> None:
-        """Report `text` only if it differs from the last text for this topic."""
+        """Print the failover guard's status message `text` only if it differs from the previous
+        message on the same `topic`, so that the polling loop does not repeat itself.
+        """
         if text and text != self._said.get(topic):
             self._report(text)
         self._said[topic] = text

@@ -36,8 +36,8 @@ from kingbus.texts import escape_and_truncate
 
 RETRY_SECONDS_MAX: Final = 15.0
 REPLICA_MOVE_PAUSE_SECONDS: Final = 5.0
-"""The pause before the guard points a replica at yet another relay node, since the replica may be
-unable to reach any node.
+"""How long the failover guard waits after pointing a replica at another relay node before moving
+the replica again. The pause avoids constant switching when the replica cannot reach any node.
 """
 _STEP_DESCRIPTIONS: Final = {
     GuardAction.PROTECT: "protected by semi-sync",
@@ -54,8 +54,8 @@ def is_server_recorded(view: GuardViewData, entry: DatabaseInstance) -> bool:
 
 
 def _run_keeping_lock_alive(server: Server, work: Callable[[], None]) -> None:
-    """Run `work` while keeping the session that holds the server's named lock from timing out.
-    `work` uses other sessions.
+    """Run `work` in another thread, and meanwhile ping `server`, so that the idle MySQL session
+    does not time out and lose its GET_LOCK() lock. `work` must use its own connections.
     """
     done = run_in_daemon_thread(work)
     # Ping the session that holds the named lock, and ignore its loss. Undoing a former source's
@@ -67,8 +67,11 @@ def _run_keeping_lock_alive(server: Server, work: Callable[[], None]) -> None:
 
 
 class GuardStepExecutor:
-    """Performs the failover guard's actions on one database server, in one thread. `may_act` says
-    whether the cluster state behind an action is still current.
+    """Performs the failover guard's actions, such as making a server read-only or reattaching it as
+    a replica, on one database server, in one thread.
+
+    Before each action, the callback `may_act` is asked whether the cluster state that led to the
+    action is still current.
     """
 
     def __init__(
@@ -110,7 +113,9 @@ class GuardStepExecutor:
             return False
         except KingbusError as error:
             if isinstance(error, ServerRefusedError) and error.is_full:
-                return False  # The server has too many connections, so try again at the next poll.
+                # The database server has reached max_connections, so retry the action at the next
+                # poll.
+                return False
             if error.explain() != self._failure[1]:
                 undone = _STEP_DESCRIPTIONS.get(do, "recorded")
                 self.report(f"{entry.address} is not {undone}: {error.explain()}")
@@ -268,8 +273,9 @@ class GuardStepExecutor:
                     view, entry, held=escape_and_truncate(why, 3000), started=facts.started
                 )
             raise
-        # The MySQL user lacks privileges for a rejoin, but may still be able to make the server
-        # read-only.
+        # The former source could not be reattached as a replica, because the guard's MySQL user
+        # lacks privileges. Still try to make the server read-only, so that applications cannot
+        # write to it.
         except PromotionError:
             if entry.awaits_rejoin and facts.is_writable:
                 self._make_server_read_only(facts)
@@ -287,13 +293,15 @@ class GuardStepExecutor:
             self.started = fields.get("started", 0)
 
     def save_scheduled_events(self, source: Server, view: GuardViewData) -> None:
-        """Store the source's scheduled events at the relay, because they cannot be read once the
-        source is dead.
+        """Save the list of the source's scheduled events (CREATE EVENT) in the relay cluster. A
+        failover needs the list to enable the events on the new source, and cannot read it from a
+        dead source.
         """
         facts, record = look(source), view["promotion"]
         if facts.guards or (record is not None and record["state"] in OPEN):
-            # Save nothing while the source is read-only or a promotion is running, because the
-            # promotion moves the scheduled events itself.
+            # Do not save the source's scheduled events (CREATE EVENT) while the source is read-only
+            # or a promotion is running, because a promotion disables the events and enables them on
+            # the new source.
             return
         found = events.read_scheduled_events(source, facts)
         if found is not None and found != parse_event_schedule(view["schedule"]):

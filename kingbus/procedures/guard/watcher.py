@@ -1,4 +1,6 @@
-"""Watches one server in a thread of its own, so that a slow server never delays a failover."""
+"""Polls each database server for the failover guard (`kingbus guard`) in a separate thread, so that
+one slow server never delays a failover.
+"""
 
 import time
 from contextlib import suppress
@@ -31,7 +33,9 @@ SEMI_SYNC_POLL_SECONDS: Final = 0.5
 POLL_RESULT_VALID_SECONDS: Final = 5.0
 RECONNECT_INTERVAL_SECONDS: Final = 10.0
 REFUSED_LOGIN_PAUSE_SECONDS: Final = 60.0
-"""The longest pause after refused logins, since many of them may lock the account."""
+"""The longest pause before the failover guard retries a login that a database server has rejected.
+The pause is long because many failed logins may lock the MySQL account.
+"""
 _VERDICT_CACHE_SECONDS: Final = {"ready": 900.0, "behind": 900.0, "unfit": 60.0}
 """For each verdict, how many seconds to cache the relay's comparison of a replica's history with
 its own. Caching matters because each comparison opens a binlog dump on the replica.
@@ -44,8 +48,8 @@ _REPLICATION_SETTINGS_QUERY: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ServerPollResult:
-    """The result of one poll of a server, valid until the time `valid_until`. If the poll failed,
-    `server_state` is None and `error` says why.
+    """The state of a database server as the failover guard last polled it, valid until the
+    monotonic time `valid_until`. If the poll failed, `server_state` is None and `error` says why.
     """
 
     valid_until: float = 0.0
@@ -56,8 +60,9 @@ class ServerPollResult:
     backlog_seconds: int = 0
     """The estimated seconds that the server needs to apply its relay log."""
     row_loss_reason: str = ""
-    """Why the server may have lost rows although its GTIDs are complete, or "". The relay returned
-    this reason during the poll, so the leader's periodic view may not show it yet.
+    """Why the server may lack rows although its GTID set is complete (for example, after a crash
+    with unsafe flush settings), or "". The reason comes from the relay's reply during this poll, so
+    the cluster state that the guard fetches periodically may not include it yet.
     """
 
     @property
@@ -82,8 +87,9 @@ class ServerPollResult:
 
 
 def _is_refused_login(error: KingbusError) -> bool:
-    """Return whether the error is a login that the server rejected. A server may tolerate only a
-    few failed logins.
+    """Return whether the database server received a login attempt and rejected it for a reason
+    other than max_connections. Such logins are retried slowly, because repeated failures may lock
+    the account.
     """
     was_tried = not isinstance(error, UnapprovedAddressError)
     return isinstance(error, ServerRefusedError) and was_tried and not error.is_full
@@ -114,12 +120,14 @@ class ServerWatcher:
         self._renew_at = 0.0
         self._refused_pause = POLL_INTERVAL_SECONDS
         self._verdict: tuple[object, float, PromotionAssessment] | None = None
-        """The cached result of comparing this server's history with the relay's, with its cache key
-        and its time.
+        """The cached verdict on whether this replica's binlog history matches the relay's, so that
+        the replica could be promoted. The tuple holds the cache key, the monotonic time of the
+        check, and the verdict.
         """
 
     def poll_and_act(self, view: GuardViewData, entry: DatabaseInstance) -> float:
-        """Poll the server and take at most one step. Return the seconds to wait before the next
+        """Poll the database server, and perform at most one corrective action, such as making the
+        server read-only or reattaching it as a replica. Return the seconds to wait before the next
         poll.
         """
         began, is_source = time.monotonic(), entry.role == ROLE_SOURCE
@@ -129,7 +137,8 @@ class ServerWatcher:
         try:
             facts = self._poll_source(view, entry) if is_source else self._poll_replica(view, entry)
         except AdminApiError:
-            # Do not report the API error here, because the guard's main loop reports such errors.
+            # Do not report the failed admin API request here, because the failover guard's main
+            # loop already reports when the relay cluster is unreachable.
             return POLL_INTERVAL_SECONDS
         except KingbusError as error:
             self.server.close()
@@ -168,8 +177,9 @@ class ServerWatcher:
         )
 
     def _report_withheld_password(self, error: KingbusError) -> None:
-        """Report, once, that the guard does not send its password to this server because of its
-        certificate or an unapproved address.
+        """Tell the operator if the failover guard refused to send its MySQL password to this
+        server, because the server's TLS certificate was rejected or its address is not approved. A
+        repeated error is reported only once.
         """
         is_withheld = isinstance(error, CertificateRefusedError | UnapprovedAddressError)
         if is_withheld and error.explain() != self.sight.error:
@@ -231,8 +241,8 @@ class ServerWatcher:
         self._testimony.update_evidence(entry.address, change)
 
     def _poll_source(self, view: GuardViewData, entry: DatabaseInstance) -> DatabaseServerFacts:
-        """Poll the source with as few queries as possible, since commits that wait for the relay
-        block some queries.
+        """Poll the source server and return its state. Use as few queries as possible, because some
+        status queries hang while commits are waiting for the relay's semi-sync acknowledgement.
         """
         self.server.known_grants = None
         facts = look(self.server, is_brief=True)
@@ -280,8 +290,9 @@ class ServerWatcher:
     def _report_restart_and_settings(
         self, entry: DatabaseInstance, facts: DatabaseServerFacts, ours: frozenset[str]
     ) -> str:
-        """Report a restart or changed settings of the server to the relay. Return why the server
-        may have lost rows, or "" if there is no such reason.
+        """Send the database server's start time, flush settings and replication filters to the
+        relay cluster, which decides whether the server may have lost rows, for example in a crash.
+        Return the cluster's reason to suspect lost rows, or "".
         """
         if entry.role == ROLE_SEEDING or entry.identity not in {"", facts.uuid}:
             return ""
@@ -307,8 +318,9 @@ class ServerWatcher:
     def _compare_history_with_relay(
         self, view: GuardViewData, entry: DatabaseInstance, facts: DatabaseServerFacts
     ) -> PromotionAssessment:
-        """Ask the relay to compare the server's history with its own, or return the cached result
-        if nothing relevant has changed.
+        """Ask the relay whether this replica's binlog history matches the relay's, so that the
+        replica could be promoted. Reuse a recent verdict if the source, the replica's start time
+        and its settings are unchanged.
         """
         table = "global_priv" if facts.dialect.is_mariadb else "user"
         login = self.server.rows(_REPLICATION_SETTINGS_QUERY)

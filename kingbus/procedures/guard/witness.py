@@ -44,8 +44,9 @@ class SemiSyncEvidence:
     def after_poll(
         self, facts: DatabaseServerFacts, now: float, *, has_notice: bool
     ) -> "SemiSyncEvidence":
-        """Return the evidence about the source's semi-sync, updated with a new poll. `has_notice`
-        means that `kingbus semi-sync off` is running there.
+        """Return this record of whether semi-sync has stayed on at the source, updated with the
+        server state `facts` that was polled at the time `now`. `has_notice` means that `kingbus
+        semi-sync off` is running at the source.
         """
         holds = facts.semi_sync is not None and facts.semi_sync.holds_commits
         if has_notice or (facts.is_writable and not holds):
@@ -58,14 +59,16 @@ class SemiSyncEvidence:
         return self
 
     def after_connection_refused(self, now: float) -> "SemiSyncEvidence":
-        """Return the evidence about the source's semi-sync, updated after a refused connection. A
-        server that is down cannot confirm commits.
+        """Return this record of the source's semi-sync state, updated after the source refused a
+        TCP connection. A server that is down confirms no commits, so `safe_until` advances to `now`
+        if the source was watched without interruption.
         """
         return replace(self, safe_until=now) if self._has_no_observation_gap(now) else self
 
     def unsafe_commits_reason(self, now: float, seconds_since_outage: float | None) -> str:
-        """Return why the source may have confirmed commits that the relay lacks, or "" if the guard
-        has seen no such reason.
+        """Return why the source may have confirmed commits that the relay never received, or "".
+        Either the failover guard saw semi-sync switched off, or the guard could not watch the
+        source for a while before the source's outage.
         """
         if self.seen or not self.safe_until or seconds_since_outage is None:
             return self.seen
@@ -76,14 +79,16 @@ class SemiSyncEvidence:
         )
 
     def reset_as_safe(self, now: float) -> "SemiSyncEvidence":
-        """Return evidence that starts afresh at `now`, for use once the relay has been told
-        everything that this guard has observed.
+        """Return a copy of this record that treats all of the source's commits up to `now` as
+        protected by semi-sync. Call this method once the failover guard has reported its
+        observations to the relay.
         """
         return replace(self, safe_until=now, seen="")
 
     def must_survive_restart(self, now: float) -> bool:
-        """Return whether the evidence points to commits without semi-sync, and so must be saved
-        across a restart of the guard.
+        """Return whether the failover guard saw semi-sync switched off at the source, or could not
+        watch the source for too long. The guard must then save this record to disk, because a later
+        failover might lose commits.
         """
         return bool(self.seen) or not self._has_no_observation_gap(now)
 

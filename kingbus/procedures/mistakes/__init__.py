@@ -1,17 +1,14 @@
-"""What a mistake did, and what happened to its tables and rows afterwards.
+"""Analyzes unwanted transactions (the "mistake", such as a DELETE without WHERE): which rows they
+changed, and what later happened to those rows and tables.
 
-An undo and a recovery share this library. It changes no server.
+`kingbus recover undo` and `kingbus recover run` share this package, which changes no server.
+`finding`, `selection` and `summary` identify the unwanted transactions, `history` fetches
+transactions from the relay, and `log/` decodes their row changes.
 
-| module | contains |
-|---|---|
-| `finding`, `selection`, `summary` | the transactions that the operator calls the mistake |
-| `history` | asks the relay for transactions |
-| `log/` | what the log says was done to the rows |
-| `migrations` | reads the DDL around the mistake |
-| `columns/` | matches the columns of old row images with today's columns |
-| `data_migrations` | the later transactions that filled columns without the mistake's rows |
-| `shapes` | the server's tables |
-| `comparison`, `lookups` | whether a server has a logged row |
-| `row_files` | saves rows that the operator has to check |
-| `errors` | the refusal of a result that cannot be exact |
+`migrations` reads the surrounding DDL, `columns/` matches old row images with the current columns,
+and `data_migrations` finds later backfills that missed the affected rows.
+
+`shapes` reads table definitions from a server, `comparison` and `lookups` check whether a server
+has a logged row, `row_files` saves rows for the operator to review, and `errors` defines the errors
+that refuse an inexact undo.
 """

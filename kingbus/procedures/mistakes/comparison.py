@@ -1,8 +1,9 @@
-"""Builds the SQL that decides whether a row on a server equals a logged row. It does no I/O.
+"""Builds SQL conditions that test whether a row on a database server equals a row image from the
+binlog. This module does no I/O.
 
-`values_identical_sql` compares the stored bytes, as an undo requires. `value_matches_backup_sql` is
-for restored servers, and tolerates the changes that even a correct logical backup makes: it rounds
-a FLOAT to six digits, may lose the sign of zero, and writes JSON as text.
+`values_identical_sql` compares the stored bytes, as `kingbus recover undo` requires.
+`value_matches_backup_sql` is for servers restored from a logical backup, which rounds a FLOAT to
+six digits, may lose the sign of zero, and writes JSON as text.
 """
 
 from hashlib import sha224
@@ -15,8 +16,8 @@ INEXACT_DUMP_TYPES: Final = frozenset(("float", "double", "json", "vector"))
 """The types that a logical backup writes as text, which may not restore to the same bytes."""
 _HASHED_VALUE_PREFIX: Final = "/*hashed*/"
 _UNHASHED_STRING_BYTES_MAX: Final = 4000
-"""Strings above this size are hashed. No index is that long, so foreign key values are never
-hashed.
+"""When rows are compared with a server's rows, strings longer than this many bytes are sent as a
+hash to keep the query short. No index key is that long, so foreign key values are never hashed.
 """
 _JSON_CHARACTERS_MAX: Final = 500_000
 """A JSON value with more characters than this is left out of row comparisons, so that a query with
@@ -25,7 +26,9 @@ a few such values fits into the smallest usual max_allowed_packet.
 
 
 def values_identical_sql(column: ExactColumn, one: str, other: str) -> str:
-    """Write the condition that two expressions of a column's type have the same stored value."""
+    """Build an SQL condition that is true if the expressions `one` and `other`, both of this
+    column's type, are identical byte for byte or both NULL.
+    """
     return f"{column.wrap_for_exact_comparison(one)} <=> {column.wrap_for_exact_comparison(other)}"
 
 
@@ -69,8 +72,8 @@ def fingerprint(column: ExactColumn, value: str) -> str:
 
 
 def value_matches_backup_sql(column: ExactColumn, literal: str) -> str:
-    """Build the SQL condition that a column has this value, allowing for a logical backup's
-    rounding.
+    """Build an SQL condition that is true if the column equals `literal`, tolerating the small
+    changes to FLOAT and JSON values that dumping and reloading a logical backup causes.
     """
     name = column.quoted
     same = f"{fingerprint(column, name)} <=> {fingerprint(column, literal)}"

@@ -38,17 +38,19 @@ from kingbus.texts import escape_and_truncate, quote_shell_word
 
 ACCEPT_DEPENDENT_OPTION: Final = "--accept-dependent"
 _RECENT_DDL_SECONDS: Final = 24 * 3600
-"""How many seconds before the unwanted transactions to search for DDL, because a column that was
-added or changed in that time may still be waiting for its backfill.
+"""How many seconds before the transactions to undo the binlog is searched for ALTER TABLE
+statements. A column added or changed in that period may have been filled by a later UPDATE (a
+backfill) that missed the damaged rows.
 """
 _TRANSACTIONS_PER_READ: Final = 200
 _SCANNED_TRANSACTIONS_MAX: Final = 1000
 
 ColumnNameLookup: TypeAlias = Callable[[FoundTransaction, Table, bytes], Sequence[str]]
-"""A function that returns the current, lower-case name of each column in a table map.
+"""A function that returns the current, lower-case name of each column in an old table map event, or
+an empty list if the names are unknown.
 
-Its arguments are a transaction, the logged table name and the table map. The result is empty if the
-names are unknown.
+Its arguments are the transaction from a binlog search, the table's name in the event, and the
+event's bytes.
 """
 
 
@@ -63,8 +65,9 @@ class SuspectedDataMigration:
     affected_columns: Sequence[str]
     description: str
     needs_restored_rows: bool
-    """Whether the later transaction is a backfill that the restored rows would also need. Such a
-    transaction stops the undo or recovery, whereas any other only causes a warning.
+    """Whether this data migration filled columns while the rows to restore were deleted or damaged,
+    so that those rows would come back with wrong values. If True, the undo or recovery is refused;
+    otherwise the operator only gets a warning.
     """
 
     @property
@@ -192,8 +195,9 @@ class DataMigrationFinder:
             first, self._others, page=1, table=names, kind=DELETE, min_rows=BULK_UPDATE_ROWS_MIN
         )
         for hit in islice(deletes, 1):
-            # Count a bulk delete with as many inserts as a backfill, because REPLACE, or DELETE and
-            # INSERT, fills columns as an UPDATE does.
+            # If the transaction also inserted many rows, assume that it filled the recently altered
+            # columns: a data migration can rewrite rows with REPLACE, or DELETE and INSERT, instead
+            # of UPDATE.
             columns = sorted(steps) if hit["changes"].get(INSERT, 0) >= BULK_UPDATE_ROWS_MIN else []
             text = (
                 f"{_describe_transaction(hit)} deleted "
@@ -212,8 +216,9 @@ class DataMigrationFinder:
 
     @cached_property
     def _recent_ddl_timeline(self) -> DdlTimeline:
-        """The DDL statements that ran in the 24 hours before the unwanted transactions, whose
-        columns may still have needed a backfill.
+        """The DDL statements from the 24 hours before the first transaction to undo. They show
+        which columns were new enough that a later UPDATE may have been filling them for a data
+        migration.
         """
         hits = self._history.find_recent_ddl(self._first, _RECENT_DDL_SECONDS)
         logged = self._history.read_ddl_statements(hits, ())
@@ -338,10 +343,11 @@ class DataMigrationFinder:
         )
 
     def _find_column_drop(self, course: SchemaHistory, point: int) -> FoundTransaction:
-        """Return the transaction that dropped a column with the DDL statement at index `point`.
+        """Return the transaction in which a column disappeared from the live table. `point` is the
+        index of the DROP COLUMN statement in the list of logged DDL.
 
-        If an online schema change dropped the column from its shadow table, return the transaction
-        that swapped the tables.
+        If an online schema change tool dropped the column from its copy of the table, return the
+        later RENAME that swapped the copy in.
         """
         swaps = (
             it.swap_statement.history_position
@@ -356,8 +362,8 @@ def _column_drop_ddl_index(column: ColumnHistory) -> int:
 
 
 def _changed_columns(course: SchemaHistory) -> dict[str, LoggedDdlStatement]:
-    """Map the current name of each added, redefined or renamed column to the DDL step that changed
-    it.
+    """Map the current, lower-case name of each column that the table's DDL history `course` added,
+    redefined or renamed to the last statement that changed the column.
     """
     return {
         column.new_name.lower(): next(
@@ -371,7 +377,9 @@ def _changed_columns(course: SchemaHistory) -> dict[str, LoggedDdlStatement]:
 
 
 def _statement_copies_column(hit: FoundTransaction, course: SchemaHistory, column: str) -> bool:
-    """Tell whether a transaction's logged text reads the column, and writes to another table."""
+    """Tell whether the transaction `hit` may have copied `column` into another table: its SQL text
+    mentions both the column and the column's table, and it wrote to a different application table.
+    """
     words = set(re.findall(r"\w+", (hit["statement"] or "").lower()))
     others = set(filter(_is_application_table, hit["tables"])) - set(map(str, course.table_names))
     return (
@@ -382,7 +390,9 @@ def _statement_copies_column(hit: FoundTransaction, course: SchemaHistory, colum
 
 
 def _is_application_table(name: str) -> bool:
-    """Tell whether a table belongs to the application rather than to an online schema change."""
+    """Tell whether `name` ("schema.table") is an ordinary table, rather than a helper table of an
+    online schema change tool such as gh-ost.
+    """
     table = name.partition(".")[2]
     return not (is_schema_change_copy(table) or table.endswith(("_ghc", "_chkpnt")))
 

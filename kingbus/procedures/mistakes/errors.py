@@ -1,4 +1,6 @@
-"""Defines the errors with which an undo is refused because its result would not be exact."""
+"""Defines the errors that `kingbus recover undo` raises when it cannot restore the affected rows
+exactly.
+"""
 
 from collections.abc import Sequence
 
@@ -7,9 +9,10 @@ from kingbus.statements.statement import Table
 
 
 class UndoRefusedError(KingbusError):
-    """The undo was refused, and nothing was changed.
+    """Raised when `kingbus recover undo` refuses to revert the selected transactions, before
+    changing any data.
 
-    The operator can follow `hint`, or recover from a backup instead.
+    The operator can follow the advice in `hint`, or recover from a backup instead.
     """
 
 

@@ -9,8 +9,8 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.errors import KingbusError
 
 RESPONSE_LINE_SECONDS_MAX: Final = 600.0
-"""How long to wait for each line of an answer. To find a time, the node may read a large archive
-file.
+"""How long to wait for each line of a kingbus node's streamed response to a binlog search. The
+timeout is long because a search by time may have to read a large archived binlog file first.
 """
 
 

@@ -1,4 +1,6 @@
-"""Asks the relay for the transactions to undo, and for the transactions that followed them."""
+"""Fetches from the relay's binlog the transactions that `kingbus recover undo` is to revert, and
+the transactions that were logged after them.
+"""
 
 import base64
 import time
@@ -67,8 +69,8 @@ class RelayLogClient:
         """Wait a few seconds for the relay to receive the GTIDs that a server has `executed`, and
         return the GTIDs that the relay still lacks.
         """
-        # On MariaDB, wait only for each server's last sequence number. MariaDB reports no other
-        # numbers, and earlier numbers may belong to other servers.
+        # On MariaDB, wait only for the last GTID of each originating server. MariaDB reports only
+        # that sequence number, and lower numbers in the same domain may belong to other servers.
         if is_mariadb:
             runs, executed = executed.runs(), GtidSet()
             for uuid, tag, _, last in runs:
@@ -123,8 +125,8 @@ class RelayLogClient:
         into: TransactionReader,
         advance: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """Feed the bytes of these transactions to a reader, and call `advance` with each count of
-        bytes.
+        """Download the binlog events of the transactions `found` from the relay, and feed them to
+        the reader `into`. Call `advance` with the size of each received chunk, for a progress bar.
         """
         for _, group in groupby(found, lambda hit: hit["file"]):
             of_file = list(group)
@@ -172,8 +174,9 @@ class RelayLogClient:
     def read_later_transactions(
         self, first: FoundTransaction, into: LaterChangeCollector, bar: ProgressBarUpdate
     ) -> None:
-        """Stream from the relay all transactions after `first` that may have changed the tables
-        which `into` watches, and pass their events to `into`.
+        """Download from the relay all transactions after `first` that may have changed the tables
+        affected by an undo, and feed their events to the collector `into`. Progress is shown
+        through `bar`.
         """
 
         def take(line: Mapping[str, Any]) -> None:
@@ -206,10 +209,10 @@ class RelayLogClient:
         page: int = _SEARCH_RESULTS_MAX,
         **conditions: Any,
     ) -> Iterator[FoundTransaction]:
-        """Yield the transactions of `gtids` that follow `first` and match the conditions, oldest
-        first.
+        """Search the relay's binlog for the transactions in `gtids` that were logged after the
+        transaction `first` and match `conditions`, and yield them oldest first.
 
-        The conditions are those of `GET /binlog/find`. Each request asks for about `page`
+        `conditions` are query parameters of `GET /binlog/find`. Each request asks for about `page`
         transactions.
         """
         later = self._gtids_after_transaction(first, gtids)
@@ -256,11 +259,11 @@ class RelayLogClient:
     def find_later_ddl(
         self, first: FoundTransaction, executed: GtidSet
     ) -> tuple[list[FoundTransaction], str]:
-        """Find the DDL in `executed` after the transaction `first`, with a reason if some may be
-        missing.
+        """Search the relay's binlog for the DDL transactions in the GTID set `executed` that follow
+        the transaction `first`. Return them with the reason why the list may be incomplete, or "".
 
-        The search does not go by time, because an ALTER TABLE is logged with its start time, which
-        may be days earlier.
+        The search uses GTIDs rather than times, because an ALTER TABLE is logged with its start
+        time, which may be days earlier.
         """
         later = self._gtids_after_transaction(first, executed)
         if not later:
@@ -347,8 +350,8 @@ def format_table_patterns(tables: Iterable[Table]) -> str:
 
 
 def _fill_gtid_gaps(gtids: GtidSet) -> GtidSet:
-    """Fill the gaps between a GTID set's ranges, because a set with many ranges exceeds a
-    request.
+    """Merge each server's GTID ranges into one range, so that 1-5:9-12 becomes 1-12. A GTID set
+    with many ranges would be too long for the URL of a binlog search.
     """
     filled, firsts = GtidSet(), dict[tuple[bytes, str], int]()
     for uuid, tag, first, last in gtids.runs():

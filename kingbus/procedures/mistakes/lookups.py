@@ -1,6 +1,7 @@
-"""Looks up logged rows on a restored server.
+"""Checks whether a server that was restored from a backup has certain rows from the binlog.
 
-Many rows are compared at once by their digests. Only the rows that differ are queried individually.
+Many rows are compared in one query by hashes of their values. Only rows whose hashes differ are
+queried individually.
 """
 # ruff: noqa: S608 - names are quoted, and values are the decoder's literals
 
@@ -36,8 +37,8 @@ class RowBeforeAndAfter(NamedTuple):
     before_image: RowImage
     after_image: RowImage
     expected_count: int
-    """The number of identical rows with these values that the server must have, which can exceed 1
-    in a table without a key.
+    """How many rows with these values the restored server must have. The number can exceed 1 in a
+    table without a unique key.
     """
 
 
@@ -55,7 +56,9 @@ def column_indexes(shape: TableStructure, names: tuple[str, ...]) -> list[int]:
 
 
 class RowLookup:
-    """Looks up rows in one table. `ask` runs a query, which may scan the table."""
+    """Checks whether one table on a restored server contains given rows from the binlog. The
+    callback `ask` runs an SQL query on that server, which may scan the whole table.
+    """
 
     def __init__(
         self, ask: Callable[[str], Sequence[tuple[Any, ...]]], shape: TableStructure
@@ -143,8 +146,8 @@ class RowLookup:
     def _count_matching_rows(
         self, places: Sequence[int], rows: Sequence[RowBeforeAndAfter]
     ) -> list[int]:
-        """Count, for each row, the server's rows that have the same values in the columns at
-        `places`.
+        """For each of the binlog `rows`, count the rows on the restored server that have the same
+        values in the columns at the indexes `places`.
         """
         images, names = (
             [row.before_image or row.after_image for row in rows],

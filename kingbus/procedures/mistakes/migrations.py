@@ -34,14 +34,15 @@ def read_ddl_timeline(
     later = history.read_ddl_statements(hits, schemas)
     timeline = DdlTimeline(later, ignores_case=ignores_case)
 
-    # Consider every altered table in the same schemas, because the parent tables of foreign keys
-    # are not known yet.
+    # Consider every table that DDL changed in the schemas of the transactions to undo, not only
+    # their own tables. Foreign key parent tables matter too, and are not known yet.
     changed = {table for ddl in later for table in ddl.statement.tables}
     courses = [
         timeline.schema_history(each, 0) for each in changed if _schema_of(str(each)) in schemas
     ]
-    # Also examine the changed tables that were dropped since, because such a table may have been
-    # the shadow table of an abandoned online schema change.
+    # Older DDL is also needed for a table that the transactions to undo changed and that was
+    # dropped since, because it may have been only the temporary copy made by an abandoned online
+    # schema change.
     dropped = [
         it for it in courses if not it.table and any(str(n) in names for n in it.table_names)
     ]
@@ -69,8 +70,10 @@ def read_ddl_timeline(
 
 
 def _schema_of(name: str) -> str:
-    """Return the schema part of a qualified table name.
+    """Return the case-folded schema part of a "schema.table" name, for selecting the DDL of that
+    schema.
 
-    A schema name that contains a dot is cut at the dot, which selects more DDL but never less.
+    A schema name that contains a dot is cut at the dot, which can only select too much DDL, never
+    too little.
     """
     return name.partition(".")[0].casefold()

@@ -1,8 +1,8 @@
-"""Selects transactions by their GTIDs, times, tables and connection.
+"""Selects binlog transactions by GTID, time, table and connection ID.
 
-`binlog find` lists the selected transactions, `recover undo` reverts them, and a recovery leaves
-them out. A listing may come with a warning, but for an undo or a recovery it is an error if the
-search may have missed a transaction.
+`kingbus binlog find` lists the selected transactions, `kingbus recover undo` reverts them, and
+`kingbus recover run` skips them. If the search may have missed a transaction, a listing only warns,
+whereas an undo or a recovery fails.
 """
 
 import sys
@@ -57,9 +57,10 @@ _HINTS_BY_WARNING_CODE: Final[Mapping[str, str]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionSelection:
-    """The criteria that select transactions. A transaction must match all of them.
+    """The operator's criteria for selecting binlog transactions, such as GTIDs, times and tables. A
+    transaction must match all criteria.
 
-    The keys of `conditions` are the parameter names of `GET /binlog/find`.
+    The keys of `conditions` are the query parameters of `GET /binlog/find`.
     """
 
     gtids: GtidSet | None = None
@@ -73,18 +74,18 @@ class TransactionSelection:
 def find_selected_transactions(
     api: AdminClient, channel: str, selection: TransactionSelection, summary: SelectionSummary
 ) -> list[FoundTransaction]:
-    """Find all selected transactions, oldest first, each with its file and the fields in
-    `_KEPT_TRANSACTION_FIELDS`.
+    """Search the relay's binlog for all transactions that match `selection`, and return them oldest
+    first, each with its binlog file and the fields in `_KEPT_TRANSACTION_FIELDS`.
 
-    Raises KingbusError unless the result is certainly complete. `summary` is filled in even then,
-    provided that the search reached its end.
+    Raises KingbusError if any match may have been missed. `summary` receives the statistics even
+    then, provided that the search finished.
     """
     gtids, given = selection.gtids, dict(selection.conditions)
     assert gtids or given, "nothing would select everything"
     collected = _SearchResults(selection)
     if gtids is None:
-        # Always send a start time, because only then does the relay node warn if its stored binlog
-        # begins too late.
+        # Always send a start time, because only then does the relay node warn that older matching
+        # transactions may be in binlog files that it no longer stores.
         given.setdefault("from", _EARLIEST_TIME)
     parts = (
         [given]
@@ -124,8 +125,8 @@ def _check_search_complete(last: Mapping[str, Any], selection: TransactionSelect
     uncoded = [{"code": "", "text": last["warning"]}] if last["warning"] else []
     for warning in last.get("warnings", uncoded):
         code = warning["code"]
-        # Ignore the warning about a missing archive, because a search that needed the archive also
-        # has a `BEFORE_LOG` warning.
+        # Ignore the warning that the relay has no binlog archive. If the search had needed archived
+        # files, it would also have a `BEFORE_LOG` warning, which is not ignored.
         if code in _HARMLESS_WARNINGS or code == SearchWarningCode.NO_ARCHIVE:
             continue
         if code == SearchWarningCode.BEHIND and selection.is_relay_caught_up:
@@ -139,11 +140,11 @@ def _check_search_complete(last: Mapping[str, Any], selection: TransactionSelect
 def _check_fractional_time_limits(
     found: Sequence[FoundTransaction], given: Mapping[str, str]
 ) -> None:
-    """Raise KingbusError if a time limit with a fraction falls in a second that has a matching
-    commit.
+    """Raise KingbusError if the search's start or end time has a fraction of a second, and a found
+    transaction was committed within that same second.
 
-    MariaDB and MySQL 5.7 log whole seconds, so such a limit cannot separate the commits of that
-    second.
+    MariaDB and MySQL 5.7 log commit times in whole seconds, so the transaction could lie on either
+    side of the limit.
     """
     for name, whole in ("from", {0}), ("to", {0, 999_999}):
         limit = parse_time(given[name], zone=UTC) if name in given else None
@@ -170,7 +171,9 @@ def _too_many_matches_error(most: int) -> KingbusError:
 
 
 def _split_gtid_set_for_requests(gtids: GtidSet) -> Iterator[str]:
-    """Split a GTID set into strings that each fit into one request."""
+    """Split a GTID set into strings that are each short enough for the URL of one binlog search
+    request.
+    """
     part, room, group = GtidSet(), _GTID_SET_CHARS_MAX, None
     for uuid, tag, first, last in gtids.runs():
         if room <= 0:
@@ -185,10 +188,11 @@ def _split_gtid_set_for_requests(gtids: GtidSet) -> Iterator[str]:
 def _rank_binlog_files(
     api: AdminClient, channel: str, found: list[FoundTransaction]
 ) -> dict[str, int]:
-    """Map each file of the transactions `found` to its rank in the log.
+    """Map the name of each binlog file that holds one of the transactions `found` to a number that
+    sorts the files from oldest to newest.
 
-    Neither file names nor GTIDs show the order of files, but a search for one GTID from each file
-    does.
+    Neither file names nor GTIDs reliably show that order, so the relay is asked to search for one
+    GTID from each file, and answers in binlog order.
     """
     samples = {each["file"]: each["gtid"] for each in found}
     if len(samples) == 1:
@@ -209,8 +213,8 @@ def _rank_binlog_files(
 
 
 class _SearchResults:
-    """Collects the results of a search, keeping only a few fields because there may be very
-    many.
+    """Collects the transactions that a binlog search returns, and statistics about them. Only a few
+    fields of each transaction are kept, to save memory.
     """
 
     def __init__(self, selection: TransactionSelection) -> None:

@@ -24,10 +24,10 @@ QueryFunction = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
 
 @dataclass(frozen=True, slots=True)
 class Trigger:
-    """A trigger on a table.
+    """A trigger on a table, as read from information_schema.
 
-    `kind` is the kind of change that fires the trigger. `may_write` says whether the trigger may
-    change other rows than the row that fired it.
+    `kind` is "insert", "update" or "delete". `may_write` says whether the trigger may change rows
+    other than the row that fired it.
     """
 
     name: str
@@ -35,8 +35,8 @@ class Trigger:
     may_write: bool
     body: str
     is_opaque: bool = False
-    """Whether the trigger uses Oracle mode, in which a procedure call needs no CALL and may go
-    unnoticed.
+    """Whether the trigger was created with sql_mode=ORACLE. Such a trigger can call a procedure
+    without the keyword CALL, so scanning its body may miss writes.
     """
 
     @property
@@ -44,8 +44,8 @@ class Trigger:
         return bool(re.search(r'(?i)\bOLD[`"]?\.', self.body))
 
     def may_write_to(self, table: Table) -> bool:
-        """Tell whether the trigger may write and names this table. Routines that it calls are not
-        examined.
+        """Tell whether this trigger may change `table`: its body may write rows, and mentions the
+        table's name. Stored routines that the trigger calls are not examined.
         """
         name = re.escape(table.name.replace("`", "``"))
         return self.may_write and bool(re.search(rf"(?i)(?<![\w$]){name}(?![\w$])", self.body))
@@ -74,13 +74,15 @@ class Trigger:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TableStructure:
-    """The current definition of a table. The column names in its keys are in lower case."""
+    """A table's current columns, unique keys, triggers and foreign keys, as read from a database
+    server. Column names in keys are in lower case.
+    """
 
     table: Table
     columns: Sequence[ColumnDefinition] = ()
     key: tuple[str, ...] = ()
-    """The columns of the first unique key that does not allow NULL; empty if there is no such
-    key.
+    """The columns that identify a row: those of the primary key, or else of the first unique key
+    without nullable columns. Empty if the table has neither.
     """
     key_index_name: str = ""
     unique_keys: tuple[tuple[str, ...], ...] = ()
@@ -114,11 +116,11 @@ class SchemaReader:
         )
 
     def read_undoable_table(self, table: Table) -> TableStructure | None:
-        """Read a table's definition, and raise UndoRefusedError if changes to the table cannot be
-        undone.
+        """Read a table's definition for `kingbus recover undo`. Raises UndoRefusedError if the
+        table is missing, system-versioned or non-transactional.
 
-        Return None for a sequence, because an undo never sets back a sequence or an AUTO_INCREMENT
-        counter.
+        Return None for a MariaDB sequence, because an undo never sets back a sequence or an
+        AUTO_INCREMENT counter.
         """
         found = self._read_table_engine(table)
         if not found:
@@ -138,7 +140,9 @@ class SchemaReader:
         return self.read_table_structure(table)
 
     def check_not_system_versioned(self, table: Table) -> None:
-        """Raise UndoRefusedError for a system-versioned table."""
+        """Raise UndoRefusedError if `table` is a MariaDB system-versioned table, because an undo
+        cannot rewrite its row history.
+        """
         if self._is_mariadb and "SYSTEM VERSIONED" in self._read_table_types(table).values():
             raise UndoRefusedError(
                 f"{table} is system-versioned, and its history cannot be rewritten",
@@ -153,8 +157,8 @@ class SchemaReader:
         )
 
     def read_table_structure(self, table: Table) -> TableStructure:
-        """Read the definition of an existing table, whatever its engine. Raises
-        NotReproducibleInSqlError.
+        """Read the columns, unique keys, triggers and foreign keys of an existing table, whatever
+        its storage engine. Raises NotReproducibleInSqlError.
         """
         names = (table.schema, table.name)
         parts = self._ask(
@@ -167,7 +171,8 @@ class SchemaReader:
         unique = {
             index[0][0]: tuple(name.lower() for _, name, *_ in index)
             for index in indexes
-            # An index part that is an expression has no column name.
+            # Skip functional indexes, for whose expression parts information_schema reports no
+            # column name.
             if all(name for _, name, *_ in index)
         }
         with_null = {index for index, _, null, _ in parts if null}
@@ -207,15 +212,16 @@ class SchemaReader:
         return {name.lower() for (name,) in found if name}
 
     def why_reading_may_write(self, name: Table) -> str:
-        """Return why reading from `name` may change rows, or an empty string if it cannot.
+        """Return why a SELECT from `name` might change rows, or "" if it cannot. The name may be a
+        view, which can call a stored function that writes.
 
-        The text is a clause that can follow "NAME, " in a message.
+        The result, such as "which is a view", is meant to follow the name in a message.
         """
         return self._why_may_be_view(name, self._read_table_types(name))
 
     def why_writing_may_spread(self, name: Table) -> str:
-        """Return why writing to this table may change other tables, or an empty string if it
-        cannot.
+        """Return why writing to the table `name` might also change other tables (it may be a view,
+        or have a trigger that writes), or "" if it cannot.
         """
         listed = self._read_table_types(name)
         if doubt := self._why_may_be_view(name, listed):
@@ -232,10 +238,11 @@ class SchemaReader:
         return ""
 
     def why_calling_may_write(self, name: Table) -> str:
-        """Return why calling this function may change rows, or an empty string if it cannot.
+        """Return why calling the stored function `name` might change rows, or "" if its body does
+        not write.
 
-        A function that the server does not list is suspect, because it may only be hidden from this
-        user.
+        A function that information_schema does not list is assumed to write, because this MySQL
+        user may merely lack the privilege to see it.
         """
         bodies = self._ask(
             "SELECT routine_definition FROM information_schema.routines"
@@ -255,8 +262,8 @@ class SchemaReader:
 
         `kinds` are the kinds of row changes (insert, update, delete) that would fire triggers.
         """
-        # With enforce_gtid_consistency, MySQL refuses a statement that could change both
-        # transactional and non-transactional tables.
+        # With enforce_gtid_consistency on, a rollback is always complete, because MySQL refuses
+        # statements that change both transactional and non-transactional tables.
         if not self._is_mariadb and self._ask("SELECT @@enforce_gtid_consistency = 'ON'", ())[0][0]:
             return ""
         ahead, seen = [(table, kinds)], {table}
@@ -304,8 +311,8 @@ class SchemaReader:
         )
 
     def _read_table_types(self, name: Table) -> dict[Table, str]:
-        """Return the type of the table or view with this name, keyed by the server's spelling of
-        the name.
+        """Look up `name` in information_schema.tables, and map each match, in the server's letter
+        case, to its table_type, such as "BASE TABLE" or "VIEW".
         """
         found = self._ask(
             "SELECT table_schema, table_name, table_type FROM information_schema.tables"
@@ -317,7 +324,9 @@ class SchemaReader:
     def _why_may_be_view(self, name: Table, listed: Mapping[Table, str]) -> str:
         if "VIEW" in listed.values():
             return "which is a view"
-        # If the user can see the whole schema, an unlisted name is a temporary table or an alias.
+        # The name is not a view if information_schema lists it as a table, or omits it although
+        # this MySQL user can see the whole schema. An omitted name is a temporary table or an
+        # alias.
         if listed or self.grants.has_privilege("SELECT", Table(name.schema, "")):
             return ""
         return (

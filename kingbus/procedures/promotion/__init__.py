@@ -1,10 +1,10 @@
-"""`kingbus source failover --promote`: the whole failover, with the operator's own login.
+"""Implements `kingbus source failover --promote`, which makes a replica the new source, using the
+operator's MySQL login.
 
-| module | contains |
-|---|---|
-| `scene`, `checks`, `steps` | what the observations mean, what refuses, and the next step; pure |
-| `notes` | what is left to do; pure |
-| `call_off` | the way back |
-| `runner` | observes, decides and performs |
-| `relay_only` | a failover without the steps at the servers: `--wait` |
+`runner` observes the servers and executes the steps. Without I/O, `scene` interprets the
+observations, `checks` refuses unsafe promotions, `steps` chooses the next step, and `notes` lists
+the remaining manual work.
+
+`call_off` cancels an unfinished promotion. `relay_only` implements `--wait`, which switches only
+the relay and changes no database server.
 """

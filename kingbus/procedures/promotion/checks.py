@@ -97,8 +97,8 @@ def check(scene: PromotionObservations) -> None:
 
 
 def _stays_read_only(scene: PromotionObservations) -> bool:
-    """Return whether the old source is read-only and may have lost rows in a crash, so that no
-    guard would make it writable again.
+    """Return whether the source being replaced is read-only and may have lost rows in a crash. The
+    failover guard never makes such a server writable again, so the promotion must go on.
     """
     return (
         scene.may_old_source_lack_rows
@@ -157,8 +157,9 @@ def check_candidate(scene: PromotionObservations) -> None:
 
 
 def _tolerated_candidate_flaws(scene: PromotionObservations) -> Iterator[PromotionObstacleKind]:
-    """Yield the candidate's flaws that do not block this promotion, because the run repairs them,
-    waits for them to pass, or is unaffected.
+    """Yield the kinds of problems, such as stopped replication, that normally make a replica unfit
+    to become the source but do not block this promotion. The promotion repairs them, waits for them
+    to pass, or is unaffected.
     """
     old, record = scene.old.state, scene.relay.promotion
     # Tolerate stopped replication, because the promotion starts, stops and adds channels itself.
@@ -189,7 +190,10 @@ def _tolerated_candidate_flaws(scene: PromotionObservations) -> Iterator[Promoti
 
 
 def _check_upstreams(scene: PromotionObservations) -> None:
-    """Refuse if a primary from which the candidate gets its data would stay writable."""
+    """Raise PromotionError if the replica being promoted replicates, directly or through a chain,
+    from a live server that the promotion cannot make read-only. That server would keep accepting
+    writes beside the new source.
+    """
     new, relay = scene.new, scene.relay
     for old in scene.upstreams:
         is_heard = any(link.receives == "Yes" for link in list_channels_to_server(scene, old))

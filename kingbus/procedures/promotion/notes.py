@@ -11,10 +11,11 @@ from kingbus.source.choice.fitness import named
 
 
 def restart_notes(new: DatabaseServerFacts, origin: str | None) -> list[str]:
-    """Return a note if the new source would be read-only again after a restart.
+    """Return a warning for the operator if the newly promoted source would be read-only again after
+    a restart, or else an empty list.
 
-    `origin` names the file that sets `read_only`, if known. A persisted value takes precedence over
-    the configuration file.
+    `origin` names the option file that sets `read_only`, if known. A value stored by SET PERSIST
+    overrides that file.
     """
     if origin is None and new.persisted and new.persisted >= new.guards - {"read_only"}:
         return []
@@ -24,8 +25,8 @@ def restart_notes(new: DatabaseServerFacts, origin: str | None) -> list[str]:
 
 
 def build_final_operator_notes(scene: PromotionObservations, account: OperatorAccount) -> list[str]:
-    """Return the final notes about the candidate's other channels and about the servers that it has
-    replaced.
+    """Return the notes that the operator sees after a promotion: which unrelated replication
+    channels the new source still has, and what remains to be done at each former source.
     """
     notes = [
         f"{scene.new.address} still replicates from {link.address}, which is not a source of the "

@@ -22,8 +22,8 @@ POLL_SECONDS = 1.0
 makes the relay compare the server's transactions with its own.
 """
 SWITCH_LAG_SECONDS_MAX: Final = 2
-"""The largest replication lag at which the relay switches to a new source. The new source catches
-up while the relay waits for it.
+"""The largest replication lag, in seconds, that a replica may have when the relay is asked to make
+it the source. The relay waits for the replica to apply the remaining transactions.
 """
 PULL_SECONDS_MAX = 30.0
 """After a failover, how long to wait for the relay to start replicating from the new source. The
@@ -61,10 +61,11 @@ class RelayFailover:
         """
 
     def run(self) -> FailoverData:
-        """Perform the failover and return the cluster's reply.
+        """Wait until the chosen replica has caught up, make it the relay's source, and return the
+        admin API's reply.
 
-        Raises NotReadyError if the candidate is not ready by the deadline, and KingbusError for
-        other failures.
+        Raises NotReadyError if the replica is not ready by the deadline, and KingbusError for other
+        failures.
         """
         to = self._request.candidate_address
         try:
@@ -89,8 +90,9 @@ class RelayFailover:
         before, self._missing = self._missing, found["missing_gtid_set"] or ""
         if _should_switch(found, before=before):
             try:
-                # The candidate may already be the source, if the relay switched by itself or this
-                # request is a retry.
+                # Send the request as repeatable, because the chosen server may already be the
+                # relay's source, if the relay switched by itself or an earlier request got no
+                # answer.
                 self._reply = self._request.switch_relay_to_candidate(
                     self._member.api, is_repeatable=True
                 )
@@ -98,8 +100,8 @@ class RelayFailover:
                 self._is_unsure |= error.status in {HTTP_STATUS_NO_REPLY, HTTP_STATUS_UNAVAILABLE}
                 if error.status != SOURCE_REFUSED_HTTP_STATUS:
                     raise
-                # Compare again, because the refusal may only mean that the candidate did not catch
-                # up in time.
+                # The relay refused to switch. Compare the replica's transactions with the relay's
+                # again, and keep waiting if the replica is merely behind or unreachable.
                 found = self._compare_candidate_with_relay()
                 if found["verdict"] not in {"behind", "unreachable"}:
                     raise
@@ -133,8 +135,8 @@ class RelayFailover:
 
 
 def wait_until_relay_replicates(member: ClusterConnection, channel: str, address: str) -> None:
-    """Wait until the relay pulls from the server at `address`. Raises KingbusError after
-    `PULL_SECONDS_MAX`.
+    """Wait until the relay is replicating from the database server at `address`. Raises
+    KingbusError after `PULL_SECONDS_MAX` seconds.
     """
 
     def turn() -> str | None:
@@ -154,7 +156,9 @@ def wait_until_relay_replicates(member: ClusterConnection, channel: str, address
 
 
 def _needs_attaching_to_relay(found: CandidateData) -> bool:
-    """Return whether the candidate lacks transactions and does not replicate from the relay."""
+    """Return whether the replica that is to become the source lacks transactions and does not
+    replicate from the relay, so that it must be attached to the relay to catch up.
+    """
     is_behind = found["verdict"] == "behind" and bool(found["missing_transactions"])
     return is_behind and not found["is_replica"]
 
@@ -165,11 +169,12 @@ def _would_lose_transactions(found: CandidateData) -> bool:
 
 
 def _should_switch(found: CandidateData, *, before: str) -> bool:
-    """Return whether to switch to the candidate now, because it has all transactions or soon will.
+    """Return whether the relay should now make the chosen replica its source, because the replica
+    has all transactions or is about to.
 
-    While clients write to the old source, a replica always lags a little. `before` is the GTID set
-    that the candidate lacked at the previous poll. If that set has not changed, the candidate is
-    not catching up, and the receiver should not wait for it.
+    While clients write to the old source, a replica always lags a little, so a small lag is
+    accepted. `before` is the GTID set that the replica lacked at the previous poll; if that set is
+    unchanged, the replica is not catching up.
     """
     if found["verdict"] == "unreachable" or _would_lose_transactions(found):
         return False

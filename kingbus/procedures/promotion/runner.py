@@ -109,12 +109,13 @@ class _RelayOutageError(ConcurrentPromotionError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PromotionOptions:
-    """The settings of a promotion.
+    """The options for promoting a replica to source.
 
-    `relay_addresses` are the addresses at which the candidate reaches the relay, by default the
-    members' own. If `attach_hook` is given, it is called to attach the candidate, instead of
-    creating a temporary user. Sessions that block read-only for `kill_after_seconds` seconds are
-    killed. With `by_guard`, the relay checks that the source is lost.
+    `relay_addresses` are the addresses at which the replica can reach the relay to catch up, by
+    default those of the cluster nodes. If given, `attach_hook` attaches the replica to the relay,
+    so that no temporary user is created. Sessions that block SET read_only at the old source are
+    killed after `kill_after_seconds`. `by_guard` marks an automatic failover, for which the relay
+    verifies that the source is lost.
     """
 
     failover_request: FailoverRequest
@@ -164,8 +165,8 @@ class Promotion:
         self._held_up_at: float | None = None
         self._relay_lost_at: float | None = None
         self._applied: deque[tuple[float, int]] = deque()
-        """Recent samples of the time and the candidate's transaction count, for measuring its apply
-        rate.
+        """Recent (time, executed transaction count) samples of the replica being promoted, for
+        measuring how many transactions per second it applies.
         """
         self._attachments = 0
         self._abandons = False
@@ -181,9 +182,10 @@ class Promotion:
         self._late_at = self._progress_at + options.timeout_seconds / 2
 
     def run(self) -> None:
-        """Promote the candidate.
+        """Promote the replica to source, and cancel the promotion if it fails early enough.
 
-        After a KingbusError, `notes` say in which state the servers are.
+        After a KingbusError, `notes` tells the operator in which state the database servers were
+        left.
         """
         try:
             self._run_loop()
@@ -194,7 +196,8 @@ class Promotion:
             raise
         finally:
             self._disconnect()
-            # Remove duplicate notes, which arise when a step is repeated.
+            # Remove duplicate messages for the operator, which arise when a step of the promotion
+            # is repeated.
             self.notes = list(dict.fromkeys(self.notes))
 
     def _disconnect(self) -> None:
@@ -249,8 +252,8 @@ class Promotion:
             return step.wait_reason
         except AdminApiError:
             self._relay_lost_at = self._relay_lost_at or began
-            # Reset the progress timer, so that a leader election does not count as a stalled
-            # candidate.
+            # The kingbus cluster did not answer, perhaps because of a leader election. Reset the
+            # progress timer, so that the outage is not mistaken for a stalled replica.
             self._progress_at = time.monotonic()
             raise
         except ServerError as error:
@@ -352,11 +355,12 @@ class Promotion:
                 link.address for link in list_channels_to_other_primaries(relay, new)
             ]
         elif new.started != self._scene.new.started:
-            # Abort an automatic failover, because the restarted candidate may have lost its data
-            # and must be judged again.
+            # The replica being promoted has restarted and may have lost data. Abort an automatic
+            # failover, so that the failover guard assesses the replica again.
             if self._options.by_guard:
                 raise PromotionError(f"{self._to} has restarted")
-            # Repeat all steps, because the restart may have undone settings such as semi-sync.
+            # Repeat all steps of the promotion, because the replica's restart may have reverted
+            # settings such as semi-sync.
             self._done.clear()
         if relay.is_changed:
             self._record_source_change()
@@ -422,8 +426,8 @@ class Promotion:
         )
 
     def _is_earlier_promotion_stuck(self, relay: RelayState, old: OldSourceState) -> bool:
-        """Return whether an earlier promotion switched the relay to another candidate, but failed
-        to make that server writable.
+        """Return whether an earlier promotion switched the relay to a different replica, but never
+        made that replica writable. The present promotion then replaces that half-promoted server.
         """
         last = relay.promotion
         if (
@@ -589,8 +593,8 @@ class Promotion:
                 self._execute_on_candidate(
                     statements.make_writable_statements(new), f"{to} is writable"
                 )
-                # Warn about read_only after a restart only in a manual promotion, because a guard
-                # makes the source writable itself.
+                # Warn that a restart would make the new source read-only, but only in a manual
+                # promotion. A running failover guard makes a restarted source writable by itself.
                 if not scene.by_guard:
                     self.notes += notes.restart_notes(new, self._origin)
         return ""
@@ -604,8 +608,8 @@ class Promotion:
         if self._options.by_guard:
             seconds = NO_PROGRESS_TIMEOUT_SECONDS
         for statement in each:
-            # Record the undo statements first, because a statement that gets no answer may still
-            # have taken effect.
+            # Note the SQL that reverts this statement before running the statement, because it may
+            # take effect even if the server's reply is lost.
             undo = each[statement] if isinstance(each, dict) else []
             self._undo[:0] = undo
             try:
@@ -630,8 +634,8 @@ class Promotion:
         self._held_up_at = self._held_up_at or time.monotonic()
         waited = time.monotonic() - self._held_up_at + old_source.READ_ONLY_LOCK_WAIT_SECONDS
         kill_after = self._options.kill_after_seconds
-        # Writes at a source that the relay has left or cannot reach are lost in any case, so its
-        # sessions may be killed.
+        # If the relay has already left the old source or cannot reach it, writes there are lost
+        # anyway. Sessions that block SET read_only may then be killed at once.
         is_lost = old is scene.old and (scene.relay.is_changed or scene.is_cut_off)
         kills = (
             is_lost or scene.accepts_data_loss or (kill_after is not None and waited >= kill_after)
@@ -768,7 +772,8 @@ class Promotion:
             if error.status != SOURCE_REFUSED_HTTP_STATUS:
                 raise
             self._was_refused = True
-            # Keep waiting, because the next poll shows whether the relay's refusal is final.
+            # The relay refused to switch to the new source. Keep waiting instead of failing,
+            # because the next poll shows whether the cause was temporary.
             return error.explain()
         self._record_source_change()
         self._report(f"the relay's source is {self._to}")
@@ -838,13 +843,15 @@ class Promotion:
                 )
 
     def _call_off_after_failure(self) -> list[str]:
-        """Call off a failed promotion if that is still possible, and return notes that describe the
-        servers' state.
+        """After a failed promotion, restore the old source's and the replica's earlier settings if
+        the promotion can still be cancelled. Return messages that tell the operator in which state
+        the servers are.
         """
         record, scene = self._record, self._scene
         if record is None or scene is None or record.state == PROMOTION_DONE:
             return []
-        # Drop all connections, because an interrupt may have left one in the middle of a statement.
+        # Close all MySQL connections, because Ctrl-C may have left a connection in the middle of a
+        # statement.
         self._disconnect()
         call_off = f"`{self._options.account.command('call-off')}`"
         # Decide whether the promotion can still be cancelled. That is possible before the relay has
@@ -912,8 +919,8 @@ class Promotion:
         return found + self._candidate_cleanup_notes(scene.new)
 
     def _was_called_off(self, record: PromotionRecord) -> bool:
-        """Return whether somebody else has called off this promotion, possibly before this run's
-        last step.
+        """Return whether the cluster shows that another command has cancelled this promotion, and
+        the relay still has its old source. Return False if the cluster cannot be asked.
         """
         with suppress(KingbusError):
             relay = self._relay.state()

@@ -1,5 +1,5 @@
-"""A snapshot of everything that a promotion has observed, and the conclusions that follow directly
-from it. This module does no I/O.
+"""Holds the observed state of the relay and the database servers while a replica is promoted to
+source, and answers questions about that state. This module does no I/O.
 """
 
 import math
@@ -59,7 +59,7 @@ class PromotionObservations:
     is_late: bool = False
     seconds_left: float = math.inf
     apply_rate: float = math.inf
-    """The candidate's recent apply rate, in transactions per second."""
+    """How many transactions per second the replica being promoted has recently applied."""
     is_cut_off: bool = False
     """Whether the cluster has recorded that the old source became unreachable while semi-sync
     ensured that the relay had all its confirmed commits.
@@ -68,13 +68,13 @@ class PromotionObservations:
     may_have_lacked_semi_sync: bool = False
     """Whether the old source has restarted and may have run without semi-sync for a while."""
     candidate_row_loss_reason: str = ""
-    """Why the server being promoted may have lost or wrong rows, for example after a crash, or
-    "".
+    """Why the replica being promoted may have missing or wrong rows, for example after a crash, or
+    "" if there is no such suspicion.
     """
     may_old_source_lack_rows: bool = False
     abandons: bool = False
-    """Whether the old source is the candidate of an earlier promotion that failed to make it
-    writable.
+    """Whether this promotion replaces a half-promoted server: an earlier promotion made that server
+    the relay's source, but failed to make it writable.
     """
 
 
@@ -103,7 +103,9 @@ def may_have_lacked_semi_sync(old: DatabaseServerFacts, *, verified_start: int) 
 
 
 def has_old_source_lost_its_data(relay: RelayState, old: DatabaseServerFacts) -> bool:
-    """Return whether a lost source has come back empty, or is being loaded from a dump."""
+    """Return whether an old source that was unreachable has come back without its data: the server
+    is empty or is loading a dump, and lacks transactions that the relay has.
+    """
     if old.semi_sync is not None and old.semi_sync.waiting:
         # A server with commits that wait for semi-sync has not lost its data. It only seems to lack
         # GTIDs because those commits have not finished.
@@ -115,11 +117,11 @@ def has_old_source_lost_its_data(relay: RelayState, old: DatabaseServerFacts) ->
 
 
 def are_extra_commits_unconfirmed(scene: PromotionObservations) -> bool:
-    """Return whether all commits that only the old source has are still unconfirmed to their
-    clients.
+    """Return whether the transactions that only the old source has were never confirmed to clients,
+    so that a failover may discard them.
 
-    This is the case if the old source was lost while its commits waited for the relay, and they
-    still wait, but the relay cannot reach it.
+    This holds if the relay lost its connection to the old source, and those commits are still
+    waiting for the relay's semi-sync acknowledgement.
     """
     if scene.may_have_lacked_semi_sync:
         return False
@@ -133,18 +135,19 @@ def is_old_source_fenced(scene: PromotionObservations, old: OldSourceState) -> b
         return False
     if not old.state.dialect.is_mariadb:
         return "super_read_only" in old.state.guards
-    # If the server is already a replica, the global read lock is not needed and would only block
-    # its applier.
+    # On MariaDB, read_only does not stop administrators, so the old source must also be under a
+    # global read lock. A server that is already a replica is exempt, because the lock would block
+    # its SQL thread.
     is_replica = (scene.relay.is_changed or old is not scene.old) and bool(old.state.links)
     return "read_only" in old.state.guards and (old.holds_global_read_lock or is_replica)
 
 
 def required_semi_sync(scene: PromotionObservations) -> Mapping[str, str] | None:
-    """Return the semi-sync settings that the candidate needs: the old source's, as far as they are
-    known.
+    """Return the semi-sync settings to apply to the replica being promoted, which are the old
+    source's settings as far as they are known.
 
-    Returns None if semi-sync should be left unchanged. That includes a relay that does not request
-    semi-sync, for which a source would wait in vain.
+    Return None to leave semi-sync unchanged, for example if the relay sends no acknowledgements, so
+    that commits would wait in vain.
     """
     if not scene.relay.asks_for_semi_sync:
         return None
@@ -218,7 +221,9 @@ def list_channels_to_relay(scene: PromotionObservations) -> tuple[ReplicaStatus,
 
 
 def candidate_tls_settings(scene: PromotionObservations) -> Mapping[str, str]:
-    """Return the TLS settings with which the candidate connects to the relay."""
+    """Return the TLS settings of the replication channel through which the replica being promoted
+    connects to the relay, or an empty mapping.
+    """
     return next(
         (link.tls for link in sorted(list_channels_to_relay(scene), key=is_temporary) if link.tls),
         {},
@@ -246,8 +251,8 @@ def list_relay_or_source_channels(scene: PromotionObservations) -> tuple[Replica
 
 
 def list_unrelated_channels(scene: PromotionObservations) -> tuple[ReplicaStatus, ...]:
-    """Return the candidate's channels that lead neither to the relay nor to one of its sources. A
-    promotion leaves them unchanged.
+    """Return the replication channels of the replica being promoted that connect neither to the
+    relay nor to one of the relay's sources. A promotion leaves these channels unchanged.
     """
     ours = list_relay_or_source_channels(scene)
     return tuple(link for link in scene.new.links if link not in ours)

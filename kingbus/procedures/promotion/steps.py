@@ -1,10 +1,10 @@
-"""Decides the next step of a promotion from observed state alone, so that a repeated command can
-continue at any point.
+"""Decides the next step of promoting a replica to source. The decision uses only observed state, so
+an interrupted command can be repeated at any point.
 
-The order of the steps keeps every confirmed commit: the old source stops committing, the candidate
-gets all transactions, semi-sync is enabled at the candidate, the relay switches to it, and only
-then does it become writable. Any step that may fail or take long comes before the old source is
-made read-only.
+The order of the steps preserves every confirmed commit: the old source becomes read-only, the
+replica gets all transactions, semi-sync is enabled on the replica, the relay switches to the
+replica, and only then does the replica become writable. Steps that may fail or take long come
+before the old source is made read-only.
 """
 
 from dataclasses import dataclass
@@ -38,15 +38,16 @@ from kingbus.source.choice.fitness import CAUGHT_UP_LAG_SECONDS
 from kingbus.texts import format_instance_seed_command, quote_shell_word
 
 WRITE_OUTAGE_SECONDS_MAX: Final = 10.0
-"""The old source stays writable as long as the candidate would need more than this time to catch
-up.
+"""The longest write outage that a promotion accepts. The old source is not made read-only until the
+replica being promoted could catch up within this many seconds.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class PromotionStep:
-    """One step of a promotion. For a WAIT, `wait_reason` says what is awaited. `links` and `old`
-    are the channels and the old source that the step acts on.
+    """One action in promoting a replica to source. `links` are the replication channels and `old`
+    is the former source on which the action works. For `StepKind.WAIT`, `wait_reason` tells the
+    operator why the promotion waits.
     """
 
     kind: StepKind
@@ -72,8 +73,9 @@ def next_promotion_step(scene: PromotionObservations) -> PromotionStep:
         ):
             return PromotionStep(StepKind.WAIT, old.unreachable_reason)
     if required_semi_sync(scene) is not None and scene.new.semi_sync is None:
-        # Install the plugin first, because a binlog dump uses semi-sync only if the plugin was
-        # installed when the dump began.
+        # Install the semi-sync plugin on the replica before the relay connects to it, because a
+        # replication connection uses semi-sync only if the plugin was installed when the connection
+        # began.
         return PromotionStep(StepKind.INSTALL)
     return (
         _next_step_after_switch(scene)
@@ -104,8 +106,9 @@ def _next_step_before_switch(scene: PromotionObservations) -> PromotionStep:
     )
     if step := step or _upstream_drain_step(scene):
         return step
-    # Stop the candidate's direct replication from the old source. Otherwise an old source that
-    # wakes up could still have a commit acknowledged by the candidate.
+    # Stop the replica being promoted from receiving directly from the old source. Otherwise an old
+    # source that comes back could get a semi-sync acknowledgement from that replica, and confirm
+    # another commit.
     receiving = tuple(link for link in direct if link.receives != "No")
     if receiving and not (scene.verdict.missing and _has_live_upstream(scene)):
         return PromotionStep(StepKind.CUT, links=receiving)
@@ -113,8 +116,8 @@ def _next_step_before_switch(scene: PromotionObservations) -> PromotionStep:
         return _lag_wait_step(scene)
     if scene.verdict.verdict == "behind":
         return PromotionStep(StepKind.WAIT, scene.verdict.reason)
-    # Enable semi-sync only now, because earlier the candidate's applier would wait for an
-    # acknowledgement.
+    # Enable source-side semi-sync on the replica only once it has caught up. Any earlier, its SQL
+    # thread would wait for acknowledgements that nobody sends.
     return _enable_semi_sync_step(scene) or PromotionStep(StepKind.CHANGE)
 
 
@@ -151,8 +154,8 @@ def _next_step_after_switch(scene: PromotionObservations) -> PromotionStep:
 
 
 def _has_live_upstream(scene: PromotionObservations) -> bool:
-    """Return whether an old source still answers, so that the candidate's direct channel to it may
-    deliver more transactions.
+    """Return whether any server that the promotion replaces still answers, so that the replica
+    being promoted may still receive transactions directly from that server.
     """
     return any(old.reach is Reachability.ANSWERS for old in (scene.old, *scene.upstreams))
 
@@ -224,8 +227,8 @@ def _fence_step_when_ready(scene: PromotionObservations) -> PromotionStep | None
     if step is None or step.kind is not StepKind.FENCE:
         return step
     if first := _upstream_drain_step(scene):
-        # Make the candidate's own primaries read-only first, because the relay's source may still
-        # need to replicate from them.
+        # First make read-only the other primaries from which the replica being promoted replicates,
+        # because the relay's current source may still need their last transactions.
         return first
     verdict = scene.verdict
     if verdict.missing:
@@ -245,8 +248,8 @@ def _fence_step_when_ready(scene: PromotionObservations) -> PromotionStep | None
 
 
 def _can_apply_within_outage(scene: PromotionObservations, transactions: int) -> bool:
-    """Return whether the candidate, at its measured rate, would apply this many transactions within
-    an acceptable outage.
+    """Return whether the replica being promoted, at its measured rate, could apply this many
+    transactions within the time for which writes may be blocked.
     """
     return transactions <= scene.apply_rate * min(
         WRITE_OUTAGE_SECONDS_MAX, max(0.1, scene.seconds_left / 2)
@@ -254,8 +257,11 @@ def _can_apply_within_outage(scene: PromotionObservations, transactions: int) ->
 
 
 def _count_missing_transactions(server: DatabaseServerFacts, left: GtidSet, had: GtidSet) -> int:
-    """Count the missing transactions in `left`. A MariaDB GTID set holds only last sequence
-    numbers, so there the count is their distance from the received GTIDs in `had`.
+    """Count the transactions in the GTID set `left`, which `server` has and the replica being
+    promoted lacks.
+
+    A MariaDB GTID set holds only last sequence numbers, so for MariaDB subtract the sequence
+    numbers already received (`had`).
     """
     if not server.dialect.is_mariadb:
         return left.count()
@@ -264,8 +270,9 @@ def _count_missing_transactions(server: DatabaseServerFacts, left: GtidSet, had:
 
 
 def _gtids_only_at_old_source(scene: PromotionObservations) -> GtidSet:
-    """Return the transactions that only the old source has. The relay checks this too, but may be
-    unable to reach that server.
+    """Return the GTIDs that the old source has but the relay and the replica being promoted lack,
+    if the promotion must wait for them. The relay makes the same check, but may be unable to reach
+    the old source.
     """
     old = scene.old.state
     if old is None or scene.accepts_data_loss or are_extra_commits_unconfirmed(scene):
@@ -288,10 +295,11 @@ def _wait_for_old_source_step(scene: PromotionObservations) -> PromotionStep | N
 
 
 def _fetch_last_transactions_step(scene: PromotionObservations) -> PromotionStep | None:
-    """Return the next step to fetch the old source's last transactions after the relay has
-    switched, or None if there are none.
+    """Once the relay has switched to the promoted replica, return the step that gets that replica
+    the old source's remaining transactions, or None if none remain.
 
-    At this point only the candidate's own channel can still fetch them.
+    Only the replica's direct replication channel can still fetch them. Raises PromotionError if
+    there is no such channel.
     """
     waiting = _wait_for_old_source_step(scene)
     if waiting is None:
@@ -315,8 +323,9 @@ def _has_backlog(scene: PromotionObservations, link: ReplicaStatus) -> bool:
 
 
 def _has_backlog_that_relay_lacks(scene: PromotionObservations, link: ReplicaStatus) -> bool:
-    """Return whether a channel's relay log may hold transactions that the relay lacks and the
-    candidate has not applied. Clients may have seen those commits confirmed.
+    """Return whether the replica being promoted has received transactions on the channel `link`
+    that it has not applied and that the kingbus relay lacks. The old source may have confirmed
+    those commits to clients.
     """
     if link.received is None:
         return link.has_backlog
@@ -337,8 +346,8 @@ def _apply_relay_log_step(scene: PromotionObservations) -> PromotionStep | None:
 def _start_channel_once(
     scene: PromotionObservations, kind: StepKind, link: ReplicaStatus
 ) -> PromotionStep:
-    """Return the step that starts a channel. Raises PromotionError if this run has already started
-    the channel and it has stopped again.
+    """Return the promotion step that starts the replication channel `link`. Raises PromotionError
+    if this promotion has already started that channel once, and it has stopped again.
     """
     if (kind, link.name) not in scene.done:
         return PromotionStep(kind, links=(link,))
@@ -351,8 +360,9 @@ def _start_channel_once(
 
 
 def _catch_up_step(scene: PromotionObservations) -> PromotionStep | None:
-    """Return the step that gets a lagging candidate its missing transactions, or None if they are
-    already on their way.
+    """If the replica being promoted lacks transactions, return the step that lets it catch up, such
+    as starting replication or attaching it to the relay. Return None if nothing is missing or
+    replication is already running.
     """
     if not scene.verdict.missing or is_candidate_already_promoted(scene):
         return None

@@ -1,14 +1,10 @@
-"""`kingbus doctor --as USER`: says whether a site is ready for each use of kingbus. It only reads.
+"""Implements `kingbus doctor --as USER`, a read-only check of whether the database servers are
+ready for relaying, semi-sync, failover and undo.
 
-The checks themselves belong to the code that enforces them, such as `fitness` for a promotion and
-each procedure's `rights`. This package asks them ahead of time, and collects their advice.
-
-| module | contains |
-|---|---|
-| `shortfalls` | the steps, what stands in their way, and the verdict on each step |
-| `inspection` | reads one server |
-| `server_rules`, `site_rules` | find the shortfalls of one server, and those of the relay |
-| `remedies` | turns a server's shortfalls into lines of `my.cnf` and SQL statements |
-| `runner` | inspects all recorded servers of a channel |
-| `notes` | the short form, with which other commands warn of an impossible promotion |
+The rules live in the code that enforces them, such as `fitness` for promotions; this package
+evaluates them in advance. `runner` visits all registered servers, and `inspection` reads one
+server. `server_rules` and `site_rules` find the unmet requirements of a server and of the relay,
+`shortfalls` derives a verdict for each feature, and `remedies` turns the findings into `my.cnf`
+lines and SQL. `notes` gives other commands short warnings about replicas that could not be
+promoted.
 """

@@ -41,8 +41,8 @@ class VariableOrigin(Enum):
     OPTION_FILE = auto()
     COMMAND_LINE = auto()
     UNKNOWN = auto()
-    """A SET statement has hidden the option file's value, or the server does not report the
-    origin.
+    """The variable's configured value cannot be determined, because SET has overridden it or the
+    server does not report where variables come from.
     """
 
 
@@ -79,8 +79,11 @@ class ServerInspection:
 def inspect_server(
     account: OperatorAccount, address: str, *, relay_user: str, mode: str
 ) -> ServerInspection:
-    """Read a server's state, settings and accounts. `mode` is the relay's `source.mode`. This
-    function blocks, and raises KingbusError.
+    """Log in to the database server at `address`, and read the state, settings and accounts that
+    `kingbus doctor` checks.
+
+    `mode` is the `source.mode` setting: whether the relay replicates by GTID or by file position.
+    This function blocks, and raises KingbusError.
     """
     server = account.create_server_connection(
         address, login_seconds=LOGIN_SECONDS_MAX, seconds=ANSWER_SECONDS_MAX

@@ -22,8 +22,8 @@ ANSWER_SECONDS_MAX: Final = 3.0
 _TRANSIENT_PROMOTION_OBSTACLES: Final = frozenset(
     {PromotionObstacleKind.STOPPED, PromotionObstacleKind.LOCKED, PromotionObstacleKind.BLOCKED}
 )
-"""The obstacles to a promotion that cause no warning, because they end by themselves or the
-promotion repairs them.
+"""The problems of a replica, such as stopped replication, that are left out of warnings about its
+fitness for promotion, because they end by themselves or a promotion repairs them.
 """
 
 
@@ -66,8 +66,11 @@ def _list_promotion_warnings(
     address: str,
     entry: DatabaseInstance | None,
 ) -> Iterator[str]:
-    """Yield a note for each obstacle to one server's promotion. An error also becomes a note,
-    because the calling command has already succeeded.
+    """Yield a warning for each problem that would prevent promoting the server at `address` to
+    source.
+
+    If the server cannot be checked, yield a warning instead of raising, because the command that
+    prints these warnings has already done its work.
     """
     doctor = f"kingbus doctor --as {quote_shell_word(account.user)}"
     try:

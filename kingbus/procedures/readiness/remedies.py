@@ -1,5 +1,5 @@
-"""Merges the fixes for one server's unmet requirements into one block of `my.cnf` and one list of
-SQL statements. This module does no I/O.
+"""Combines the fixes for all problems that `kingbus doctor` found on one database server into one
+block of `my.cnf` lines and one list of SQL statements. This module does no I/O.
 """
 
 from collections.abc import Sequence
@@ -17,13 +17,15 @@ _DYNAMIC_SERVER_VARIABLES: Final = frozenset(
         *("binlog_expire_logs_seconds", "expire_logs_days"),
     )
 )
-"""The options that a SET statement changes for all sessions at once.
+"""The server variables that `kingbus doctor` advises changing with SET GLOBAL, because the change
+affects all sessions without a restart.
 
-`binlog_format` and `binlog_row_image` are not among them: open sessions keep their values.
+`binlog_format` and `binlog_row_image` are not listed, because open sessions keep their old values.
 """
 _STARTUP_ONLY_OPTION_PREFIXES: Final = ("read_only", SEMI_SYNC_PREFIX)
-"""The options that matter only when a server starts. While the server runs, kingbus sets these
-variables itself.
+"""The prefixes of the `my.cnf` options (read_only and semi-sync) for which `kingbus doctor` asks
+for no restart. They matter only at the next start, because kingbus sets these variables on a
+running server itself.
 """
 
 

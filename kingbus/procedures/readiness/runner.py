@@ -49,8 +49,8 @@ class ServerReadiness:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChannelReadiness:
-    """The readiness of one channel. `unmet_requirements` are the relay's own unmet requirements, as
-    opposed to those of the `servers`.
+    """The result of `kingbus doctor` for one replication channel: a verdict for each feature, the
+    relay's own problems in `unmet_requirements`, and each database server's result in `servers`.
     """
 
     channel: str
@@ -82,11 +82,11 @@ def describe_uncheckable_channel(channel: str, reason: str, action: str = "") ->
 def report_crash_evidence(
     member: ClusterConnection, channel: str, account: OperatorAccount, address: str
 ) -> None:
-    """Report to the relay whether a restarted server had crashed, which the relay's own account may
-    be unable to see.
+    """Log in to a restarted database server as the operator, and tell the relay whether the restart
+    followed a crash. The relay's own MySQL account may lack the privilege to find out.
 
-    Otherwise a restart that `kingbus doctor` itself advised would leave the server marked as
-    possibly crashed. If the report fails, the mark stays and is listed as an obstacle.
+    Without this report, even a clean restart would leave the server marked as possibly crashed.
+    Errors are ignored; the mark then stays and `kingbus doctor` lists it.
     """
     with (
         suppress(KingbusError),
@@ -98,10 +98,10 @@ def report_crash_evidence(
 def check_channel(
     member: ClusterConnection, channel: str, account: OperatorAccount, *, outage: str = ""
 ) -> ChannelReadiness:
-    """Inspect one channel's relay and servers, and judge their readiness. This function blocks, and
-    raises AdminApiError.
+    """Run the checks of `kingbus doctor` on the relay and all registered database servers of one
+    replication channel. This function blocks, and raises AdminApiError.
 
-    `outage` says why the cluster as a whole is not working, or is empty.
+    `outage` says why the kingbus cluster as a whole is not working, or is empty.
     """
     api = member.api
     status = api.get_binlog_syncer_status(channel=channel)

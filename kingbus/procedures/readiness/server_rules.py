@@ -1,5 +1,5 @@
-"""Finds a server's shortfalls: the requirements that it does not meet for relaying, semi-sync,
-failover or undo.
+"""For `kingbus doctor`, lists the requirements for relaying, semi-sync, failover or undo that one
+database server does not meet.
 
 The rules come from the code that enforces each requirement. This module does no I/O.
 """
@@ -80,7 +80,9 @@ precise checks of their own.
 def list_unmet_source_requirements(
     found: ServerInspection, row: InstanceData, status: SyncerStatusData
 ) -> list[UnmetRequirement]:
-    """List the requirements that the source does not meet."""
+    """List the problems that `kingbus doctor` reports for the source server, such as unsuitable
+    settings, missing privileges and unsafe semi-sync.
+    """
     facts = found.server_state
     switching = rights.SEMI_SYNC_SWITCH_PRIVILEGES + (
         rights.INSTALL_PLUGIN_PRIVILEGES if facts.semi_sync is None else ()
@@ -124,9 +126,11 @@ def list_unmet_source_requirements(
 def list_unmet_candidate_needs(
     found: ServerInspection, row: InstanceData, ours: frozenset[str]
 ) -> list[UnmetRequirement]:
-    """List the requirements that a promotion candidate does not meet.
+    """List the problems that `kingbus doctor` reports for a replica that may be promoted to source
+    in a failover.
 
-    `ours` are the addresses and identities of the relay and its sources.
+    `ours` holds the addresses and server UUIDs of the relay and its sources, to recognize the
+    replica's channels to them.
     """
     facts = found.server_state
     flaws = obstacles_to_promotion(DatabaseInstance.from_api_row(row), facts, ours)
@@ -176,12 +180,14 @@ def list_plain_replica_advice(found: ServerInspection) -> list[UnmetRequirement]
 def obstacles_to_promotion(
     entry: DatabaseInstance | None, facts: DatabaseServerFacts, ours: frozenset[str]
 ) -> list[PromotionObstacle]:
-    """List all obstacles to a server's promotion. A real promotion reports only the first."""
+    """List every problem that would prevent promoting this server to source, for `kingbus doctor`.
+    An actual promotion stops at the first problem.
+    """
     found = [] if entry is None else list(list_recorded_obstacles(entry, facts.uuid))
     waived = {PromotionObstacleKind(each) for each in MISSING_PRIVILEGE_CODES}
     if not facts.grants.satisfies_needs(SEE_REPLICATION, facts.dialect):
-        # Ignore stopped replication, because this MySQL user lacks the privilege to see the
-        # server's channels.
+        # Do not report stopped replication, because this MySQL user lacks the privilege for SHOW
+        # REPLICA STATUS, so the server only seems not to replicate.
         waived.add(PromotionObstacleKind.STOPPED)
     while (
         judged := assess_promotion_fitness(None, facts, None, ours=ours, waived=waived)
@@ -205,10 +211,11 @@ def _obstacle_to_unmet_requirement(
 
 
 def _check_settings(found: ServerInspection, *, is_source: bool) -> Iterator[UnmetRequirement]:
-    """Turn the results of `source check` into unmet requirements.
+    """Convert the failed setting checks of `kingbus source check` into problems for `kingbus
+    doctor` to report.
 
-    A candidate's settings matter only once it is the source, so for a candidate most results are
-    only advice.
+    For a replica, most problems are only advice, because its settings matter only once it has
+    become the source.
     """
     lax = {each.partition("=")[0] for each in found.server_state.lax_flushing}
     for check in found.checks:
@@ -241,8 +248,8 @@ def _check_settings(found: ServerInspection, *, is_source: bool) -> Iterator[Unm
 
 
 def _describe_check(check: SettingCheckResult) -> str:
-    # A check that only gives advice has its reason in the hint, before the colon and the SQL
-    # statement.
+    # If the setting check names no problem, take the reason from its hint, which has the form
+    # "reason: SQL statement".
     return f"{check.name} is {check.value}: {check.problem or check.hint.partition(': ')[0]}"
 
 
@@ -388,8 +395,8 @@ def _check_address_approved(row: InstanceData) -> Iterator[UnmetRequirement]:
 
 
 def _check_failover_privileges(facts: DatabaseServerFacts) -> Iterator[UnmetRequirement]:
-    """Find the missing privileges for a failover. Every server needs the same privileges, since a
-    failover swaps their roles.
+    """Report the privileges that the operator's MySQL user lacks on this server for a failover. The
+    source and the replicas need the same privileges, because a failover swaps their roles.
     """
     always = rights.REQUIRED_PROMOTION_PRIVILEGES + rejoin_rights.REQUIRED_PRIVILEGES
     always += rights.INSTALL_PLUGIN_PRIVILEGES if facts.semi_sync is None else ()
@@ -404,10 +411,11 @@ def _check_privileges(
     always: PrivilegeNeeds,
     sometimes: PrivilegeNeeds = (),
 ) -> Iterator[UnmetRequirement]:
-    """Find the privileges that the MySQL user lacks for a feature such as failover. A missing
-    privilege in `always` blocks the feature, and one in `sometimes` only causes advice.
+    """Report the privileges that the operator's MySQL user lacks for the feature `step`, such as
+    failover. A missing privilege from `always` blocks the feature, whereas one from `sometimes` is
+    only recommended.
 
-    Any table may need an undo some day, so table privileges are required on `*.*`.
+    Table privileges are required on `*.*`, because any table may need an undo some day.
     """
     for needs, is_advice in ((always, False), (sometimes, True)):
         everywhere = (replace(need, on=need.on or GLOBAL_PRIVILEGE_LEVEL) for need in needs)

@@ -1,5 +1,5 @@
-"""Finds the unmet requirements that show in the relay's own status, and says which features are in
-use. This module does no I/O.
+"""For `kingbus doctor`, finds the problems that are visible in the relay's own status, and
+describes whether semi-sync and automatic failover are in use. This module does no I/O.
 """
 
 from collections.abc import Iterator
@@ -19,8 +19,8 @@ source.
 def list_unmet_relay_requirements(
     status: SyncerStatusData, *, has_candidates: bool, is_by_position: bool
 ) -> Iterator[UnmetRequirement]:
-    """Yield the unmet requirements that can be seen in the relay's status, without logging in at
-    any server.
+    """Yield the problems that `kingbus doctor` can see in the relay's status without logging in to
+    a database server, such as stopped replication from the source or no replica to fail over to.
     """
     if status["status"] != "running":
         text = f"the receiver is {status['status']}"
@@ -58,8 +58,8 @@ def list_unmet_relay_requirements(
 
 
 def describe_feature_usage(status: SyncerStatusData, user: str) -> dict[CheckedFeature, str]:
-    """Return a line for each feature (relaying, semi-sync, failover) that says whether it is in
-    use, or which command begins using it.
+    """Return a line of `kingbus doctor` output for each of relaying, semi-sync and failover. The
+    line says that the feature is in use, or gives the command that enables it.
     """
     login, failover = f"--as {quote_shell_word(user)}", status.get("failover")
     found = {

@@ -43,7 +43,9 @@ BACKUP_METADATA_FILE_NAMES: Final = (
     "metadata",
     "@.json",
 )
-"""The files in a backup directory that state the backup's position, in order of preference."""
+"""The files in a backup directory that record the backup's GTID set or binlog position, in order of
+preference.
+"""
 
 HEAD_BYTES: Final = 64 << 20
 """The number of bytes that are read from the start of a backup file to find its GTID set. A set of
@@ -128,13 +130,19 @@ _ZSTD_MAGIC_PATTERN: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\
 _UTF_16_BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _PHYSICAL_INFO_FILES: Final = BACKUP_METADATA_FILE_NAMES[:4]
 _REPLICA_INFO_FILES: Final = ("mariadb_backup_slave_info", "xtrabackup_slave_info")
-"""The files that `--slave-info` adds to a physical backup."""
+"""The files in which XtraBackup or mariadb-backup, run with `--slave-info`, records how far the
+backed-up server had replicated.
+"""
 _PLAIN_SCHEMA_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_]+")
-"""Matches directory names that equal their schema's name. MySQL encodes all other characters."""
+"""Matches the directory names in a physical backup that are identical to their schema's name. MySQL
+encodes any other character of a schema name on disk.
+"""
 
 
 class BackupError(KingbusError):
-    """A file or directory that does not show what the backup contains."""
+    """Raised when a backup file or directory is unreadable or truncated, or does not reliably show
+    which transactions the backup contains.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,10 +172,11 @@ class BackupContents:
 
 
 def parse_backup_text(text: str) -> BackupContents | None:
-    """Parse a backup's contents from its text, or return None if the format is unknown.
+    """Extract the GTID set or binlog position of a backup from the text of a dump or a metadata
+    file. Return None if the format is unknown.
 
-    Raises MalformedGtidSetError, and BackupError for a dump that is not a consistent state of its
-    source.
+    Raises MalformedGtidSetError, and BackupError for a dump that is not a consistent snapshot of
+    its source.
     """
     if text.lstrip().startswith("{"):
         return _parse_mysql_shell(text)
@@ -204,9 +213,9 @@ def _parse_mysqldump(text: str, gtids: GtidSet, *, at: int) -> BackupContents:
     if not gtids:
         return BackupContents(gtids=gtids)
     if version >= (8, 0, 32) or (5, 7, 41) <= version < (5, 8):
-        # These versions of mysqldump read the GTID set before the tables, even if they write it at
-        # the end. They hold a lock only with certain options, so the dump may contain later
-        # changes.
+        # mysqldump 8.0.32 and later, and 5.7.41 and later, read the GTID set before the tables.
+        # Unless the dump also has a binlog position (--source-data), nothing shows that it is one
+        # consistent snapshot, so it may contain later changes.
         return BackupContents(
             gtids=gtids, may_contain_later_changes=not _CHANGE_MASTER_PATTERN.search(text)
         )
@@ -247,10 +256,11 @@ def _parse_mydumper(text: str) -> BackupContents | None:
 
 
 def _combine_gtid_sets(texts: Iterable[str]) -> GtidSet:
-    """Combine a server's logged and applied GTID sets into the set that the server contains.
+    """Return the union of the GTID sets in a backup's metadata: the GTIDs in the server's own
+    binlog, and the GTIDs that it applied as a replica.
 
-    Either may be stale: a replica need not log what it applies, and a promoted replica no longer
-    applies anything.
+    Either set alone may be incomplete, because a replica need not log the transactions that it
+    applies, and a promoted replica no longer applies any.
     """
     found = GtidSet()
     for text in texts:
@@ -259,7 +269,9 @@ def _combine_gtid_sets(texts: Iterable[str]) -> GtidSet:
 
 
 def _add_replica_gtids(found: BackupContents | None, file: Path) -> BackupContents | None:
-    """Add the GTIDs that the server of a physical backup had applied as a replica."""
+    """If `file` belongs to a physical backup taken with `--slave-info`, add to `found` the GTIDs
+    that the backed-up server had applied as a replica.
+    """
     for other in map(
         file.with_name, _REPLICA_INFO_FILES if file.name in _PHYSICAL_INFO_FILES else ()
     ):
@@ -289,10 +301,10 @@ def _parse_mysql_shell(text: str) -> BackupContents | None:
 
 
 def _make_backup_state(gtids: str | None, file: str, position: str) -> BackupContents | None:
-    """Build a backup's state from these fields, or return None if they name neither GTIDs nor a
-    file.
+    """Describe a backup by the GTID set, binlog file and position found in its metadata. Return
+    None if there is neither a GTID set nor a file name.
 
-    A server without GTIDs writes an empty set or no set.
+    `gtids` is empty or None if the server did not use GTIDs.
     """
     parsed = _parse_gtid_set(gtids) if gtids else GtidSet()
     if not parsed and not file:
@@ -309,10 +321,11 @@ def _parse_gtid_set(text: str) -> GtidSet:
 
 
 def read_backup(path: Path, *, counts: bool = False) -> BackupContents:
-    """Read a backup's contents from its directory, from one of its files, or from a dump.
+    """Find out which transactions a backup contains. `path` is a backup directory, one of its
+    metadata files, or a dump, which may be compressed.
 
-    A dump may be compressed. With `counts`, its rows are counted. This function blocks. It raises
-    BackupError, also for a truncated backup.
+    With `counts`, also count the dump's rows. This function blocks, and raises BackupError, also
+    for a truncated backup.
     """
     file, counter = _find_backup_metadata_file(path), RowCounter() if counts else None
     try:
@@ -418,7 +431,8 @@ def _read_head_and_tail(opened: IO[bytes], counter: RowCounter | None) -> tuple[
     text = _decode_backup_text(head, head)
     if not is_dump(text):
         return text, ""
-    # UTF-16 mangles binary values, so the rows of such a dump are not counted.
+    # Do not count the rows of a dump that was saved as UTF-16, because that encoding garbles binary
+    # values.
     counter = None if head.startswith(_UTF_16_BYTE_ORDER_MARKS) else counter
     if counter is not None:
         for at in range(0, len(head), TAIL_BYTES):
@@ -454,7 +468,9 @@ def _read_up_to_size(stream: IO[bytes], size: int) -> bytes:
 
 
 def _decode_backup_text(data: bytes, head: bytes) -> str:
-    """Decode the text, which is UTF-16 with a byte order mark if PowerShell's `>` wrote it."""
+    """Decode bytes of a backup file as Latin-1, or as UTF-16 if the file's start `head` has a byte
+    order mark, as when PowerShell's `>` wrote the dump. Line ends are normalized.
+    """
     if head.startswith(_UTF_16_BYTE_ORDER_MARKS):
         encoding = "utf-16-le" if head.startswith(b"\xff\xfe") else "utf-16-be"
         text = data.decode(encoding, "replace")

@@ -42,7 +42,9 @@ def has_interrupted_recovery(status: TargetStatus) -> bool:
 
 
 def channel_skips_transactions(replication: ReplicaStatus) -> bool:
-    """Tell whether this replication channel belongs to a recovery that leaves out transactions."""
+    """Tell whether this replication channel was set up by `kingbus recover run --without`, which
+    skips chosen transactions. The channel's user name shows that.
+    """
     return replication.user.startswith(LEAVE_OUT_USER_PREFIX)
 
 
@@ -126,14 +128,14 @@ def check_gtids_cover_data(status: TargetStatus) -> None:
 
 
 def _gtid_set_needs_binlogs(status: TargetStatus) -> bool:
-    """Tell whether only the server's missing binary logs could show which transactions it contains.
+    """Tell whether a server that was restored from a physical copy without binlog files may contain
+    transactions that its GTID set does not list.
 
-    MySQL 5.7 saves its executed GTIDs in a table only when it rotates its binary log. A copy of its
-    files without the logs lacks the later GTIDs, and looks like a server whose set came from a
-    dump. From 8.0.17 on, InnoDB keeps the table up to date.
+    MySQL 5.7 saves its executed GTIDs in a table only when it rotates the binlog, so such a copy
+    lacks the later GTIDs. From 8.0.17 on, InnoDB keeps that table up to date.
 
     MariaDB stores the position that it has applied as a replica, but not its own writes. A copy of
-    a source that once was a replica therefore still shows the position at which it was promoted.
+    a promoted replica therefore still shows the position at which it was promoted.
     """
     if status.flavor == MARIADB:
         return bool(status.purged)
@@ -156,8 +158,12 @@ def has_current_gtid_table(status: TargetStatus) -> bool:
 def check_server_against_sources(
     status: TargetStatus, plan: RecoveryPlanData, *, names_backup: bool
 ) -> None:
-    """Raise TargetError if the restored server has another flavor than the binlog's sources, shares
-    a source's server_uuid or server_id, or has unexplained transactions of its own.
+    """Raise TargetError if the restored server cannot safely replay the relay's binlog: it is MySQL
+    but the binlog is from MariaDB (or vice versa), or it shares a server_uuid or server_id with a
+    source.
+
+    Unless a backup was named (`names_backup`), also refuse a server that has written transactions
+    of its own.
     """
     if plan["flavor"] != status.flavor:
         raise TargetError(
@@ -234,10 +240,11 @@ def were_certainly_skipped(applied: Mapping[str, bool | None]) -> bool:
 
 
 def check_unwanted_not_in_backup(start: GtidSet, had: GtidSet, end: GtidSet) -> None:
-    """Raise TargetError if the server already contains the transactions to skip (`had`), but has
-    not reached the recovery's target GTID set (`end`).
+    """Raise TargetError if the restored server's GTID set `start` already contains transactions
+    that the recovery should skip (`had`), so that its backup is too new.
 
-    If the server has reached the target, an earlier run has probably brought it there.
+    A server that has already reached the recovery's target GTID set `end` is accepted, because an
+    earlier run has probably brought it there.
     """
     if find_missing_gtids(start, end):
         raise TargetError(
@@ -253,8 +260,8 @@ def check_no_local_writes(status: TargetStatus) -> None:
     """
     if own := locally_written_gtids(status):
         dialect = Dialect.from_flavor_and_version(status.flavor, status.version)
-        # Suggest setting the GTID set again only for MySQL. MariaDB stores its applied position
-        # separately, so resetting the binary log does not lose it.
+        # On MySQL, the suggested fix must set gtid_purged again after resetting the binlog. MariaDB
+        # keeps gtid_slave_pos separately, so the reset does not lose it.
         rest = (
             []
             if dialect.is_mariadb

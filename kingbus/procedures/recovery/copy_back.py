@@ -1,5 +1,5 @@
-"""Builds the shell commands that copy recovered tables to the source, and warns of their side
-effects.
+"""Builds the mysqldump and mysql commands with which the operator copies recovered tables from the
+restored server back to the source, and warns of data that such a copy would lose.
 """
 
 import re
@@ -21,10 +21,11 @@ _DUMP_HISTORY_SINCE_VERSION: Final = (10, 11)
 def select_renames_to_follow(
     renamed: Mapping[Table, Table], tables: Collection[Table], only: Sequence[str]
 ) -> dict[Table, Table]:
-    """Select the source's later renames that the copy commands should apply to these `tables`.
+    """Of the tables that the source renamed after the recovery's target time (`renamed`), select
+    those that should be copied back to the source under their new names.
 
-    A table that the operator asked for by its earlier name keeps that name, because the rename may
-    be the mistake.
+    A table that the operator listed in `--only` by its old name keeps that name, because the rename
+    itself may be the accident.
     """
     asked = TablePatterns.from_patterns(only, ignore_case=True)
     kept = {table for table in tables if table not in renamed or is_table_selected(asked, table)}
@@ -67,14 +68,16 @@ def build_copy_back_commands(
     source: Address,
     renamed: Mapping[Table, Table],
 ) -> Iterator[str]:
-    """Yield the shell lines that copy these tables to the source, one schema at a time.
+    """Yield shell commands that dump the recovered `tables` from the restored server and load them
+    into the source, one schema at a time.
 
-    `renamed` is the result of `select_renames_to_follow`.
+    `renamed` maps the old names of tables that the source has since renamed to their new names,
+    under which they are copied.
     """
     is_mariadb = restored.dialect.is_mariadb
     dump, client = ("mariadb-dump", "mariadb") if is_mariadb else ("mysqldump", "mysql")
-    # The source would refuse a dump that sets GTID_PURGED, and such a dump would not reach the
-    # replicas.
+    # Dump without GTID_PURGED on MySQL. The source would refuse to set it, and such a dump also
+    # disables binary logging, so the loaded rows would not reach the replicas.
     options = "--single-transaction" if is_mariadb else "--single-transaction --set-gtid-purged=OFF"
     if (
         restored.list_versioned_tables().intersection(tables)
@@ -83,7 +86,8 @@ def build_copy_back_commands(
         options += " --dump-history"
 
     def login(address: Address) -> str:
-        # For `localhost` the clients would ignore the port, and take the default server's socket.
+        # Force TCP, because for the host `localhost` the MySQL clients would ignore the port and
+        # connect to the default server's socket.
         place = f"--protocol=TCP --host={quote_shell_word(address.host)} --port={address.port}"
         return f"{place} --user={quote_shell_word(restored.user)} -p"
 
@@ -95,7 +99,9 @@ def build_copy_back_commands(
         restored.read_schema_collations(),
         _rename_pairs(renamed, restored.tables_and_sequences()),
     )
-    if steps:  # Parent tables are renamed too, because the dumped foreign keys name them.
+    # Before dumping, give the tables on the restored server their current names. That includes
+    # parent tables, because the dumped foreign keys name them.
+    if steps:
         yield f"{rename(steps)} &&"
     by_schema: dict[str, list[str]] = {}
     for table in (renamed.get(table, table) for table in tables):
@@ -106,7 +112,8 @@ def build_copy_back_commands(
         create = f"CREATE DATABASE IF NOT EXISTS {quote_sql_identifier(schema)}"
         if schema in schemas:
             create += f" COLLATE {schemas[schema]}"
-        # Load the dump only if it succeeded, because even a truncated dump begins with DROP TABLE.
+        # Chain the commands with && so that a failed dump is never loaded: even a truncated dump
+        # begins with DROP TABLE.
         yield f"{dump} {login(restored.address)} {options} {names} > {file} &&"
         yield f"{client} {login(source)} -e {quote_shell_word(create, keeps_backticks=True)} &&"
         load = f"{client} {login(source)} {quote_shell_word(schema)} < {file}"

@@ -11,7 +11,9 @@ from typing import Final
 from kingbus.statements.statement import Table
 
 DUMP_LINE_BYTES_MAX: Final = 64 << 20
-"""The longest line that is parsed. A table with a longer line gets no row count."""
+"""The longest line of an SQL dump that is parsed when counting rows. If a table's INSERT line is
+longer, its row count is treated as unknown.
+"""
 COUNTED_TABLES_MAX: Final = 1_000_000
 SYSTEM_SCHEMAS: Final = ("mysql", "information_schema", "performance_schema", "sys")
 
@@ -31,15 +33,17 @@ _PRIMARY_KEY_LINE_PREFIX: Final = b"  PRIMARY KEY "
 _UNCOUNTED_ENGINE_PATTERN: Final = re.compile(
     rb"(?i)\) ENGINE=(?:MRG_MyISAM|FEDERATED|MEMORY|CONNECT|SPIDER|.* WITH SYSTEM VERSIONING)"
 )
-"""Matches tables whose rows are stored elsewhere, are lost at a restart, or are dumped with
-history.
+"""Matches the ENGINE line of a dumped table whose row count cannot be compared with a restored
+server: the rows are stored elsewhere (FEDERATED), lost at a restart (MEMORY), or dumped with their
+history (system versioning).
 """
 _STORED_PROGRAM_PATTERN: Final = re.compile(
     rb"/\*!50003 CREATE\*/ .{0,600}?/\*!50003 (?P<triggers>TRIGGER) "
     rb"|CREATE DEFINER=\S+ (?P<routines>PROCEDURE|FUNCTION) |/\*!50001 (?P<views>VIEW) "
 )
-"""Matches the creation of a trigger, routine or view. The groups are named after the tables of
-information_schema.
+"""Matches a line of an SQL dump that creates a trigger, stored routine or view. The name of the
+matching group (`triggers`, `routines` or `views`) is the information_schema table that lists such
+objects.
 """
 _INSERT_STATEMENT_PATTERN: Final = re.compile(
     rb"(?:INSERT|REPLACE) +(?:(?:DELAYED|IGNORE) +)*INTO " + _IDENTIFIER_REGEX
@@ -57,11 +61,12 @@ def is_dump(head: str) -> bool:
 
 
 def truncation_reason(head: str, tail: str) -> str:
-    """Return the evidence that a dump with this `head` and `tail` is truncated, or an empty
-    string.
+    """Return why an SQL dump seems to be truncated, such as a missing `-- Dump completed` line, or
+    "" if it looks complete. `head` and `tail` are the text at the start and the end of the file.
     """
     if _DUMP_HEADER_PATTERN.search(head, 0, _DUMP_HEADER_CHARS_MAX):
-        # If one file has several dumps, only the last dump is checked.
+        # If several dumps were concatenated into one file, look for the `-- Dump completed` line
+        # only after the last dump's header.
         last = max((heading.start() for heading in _DUMP_HEADER_PATTERN.finditer(tail)), default=0)
         return (
             ""
@@ -83,8 +88,8 @@ def truncation_reason(head: str, tail: str) -> str:
 
 
 def has_end_mark(head: str) -> bool:
-    """Tell whether a dump that starts with `head` has an end mark, so that any truncation is
-    noticed.
+    """Tell whether an SQL dump that starts with the text `head` must end with a known line, such as
+    `-- Dump completed`. Truncation can be detected reliably only in such a dump.
     """
     return (
         bool(_DUMP_HEADER_PATTERN.search(head, 0, _DUMP_HEADER_CHARS_MAX))
@@ -105,10 +110,10 @@ class RowCounter:
         dumped.
         """
         self.keyless: dict[Table, None] = {}
-        """The tables without a primary key."""
+        """The tables whose CREATE TABLE in the SQL dump has no primary key, as an ordered set."""
         self.programs: Counter[str] = Counter()
-        """The numbers of `triggers`, `routines` and `views` in the dump. A dump creates these
-        objects after the rows.
+        """How many `triggers`, `routines` and `views` the SQL dump creates. They are created after
+        the rows, so a server that lacks them has not loaded the whole dump.
         """
         self._schema = ""
         self._last: Table | None = None

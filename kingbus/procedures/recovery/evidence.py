@@ -22,8 +22,9 @@ GTID_SET_CHARS_MAX: Final = 500
 def match_dumped_table_names(
     dumped: Collection[Table], found: Collection[Table]
 ) -> dict[Table, Table]:
-    """Map each dumped table that the server has to its name on the server, which may be in lower
-    case.
+    """Map each table of an SQL dump (`dumped`) to the matching table on the restored server
+    (`found`), omitting missing tables. The server's name may be in lower case because of
+    lower_case_table_names.
     """
     names = ((table, Table(table.schema.lower(), table.name.lower())) for table in dumped)
     return {
@@ -111,8 +112,9 @@ def may_reset_binlog(
         return holds_dump or is_untouched
     if is_older_than_backup(status, backup) and has_current_gtid_table(status):
         return False
-    # A server with the source's transactions in its binary log is a lagging replica, and must not
-    # be reset.
+    # Allow the reset only if the binlog is empty or holds just the server's own transactions from
+    # loading the backup. A binlog with the source's transactions means that the server is a lagging
+    # replica.
     return not logged or (own.contains(logged) and (holds_dump or is_untouched))
 
 

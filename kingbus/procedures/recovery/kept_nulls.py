@@ -15,18 +15,24 @@ from kingbus.statements.statement import DELETE, INSERT, Table
 
 
 class RemovedNullScanner(TransactionReader):
-    """Scans the transactions that a recovery skips for NULL values that they removed from a column
-    which later DDL makes NOT NULL. The methods raise MalformedEventError.
+    """Predicts whether a later ALTER TABLE ... NOT NULL would fail in a recovery that skips
+    transactions.
+
+    The scanner reads the skipped transactions, and finds those that updated or deleted rows with
+    NULL in that column, because skipping them leaves the NULL in place. The methods raise
+    MalformedEventError.
     """
 
     def __init__(
         self, course_of: Callable[[str, Table], SchemaHistory], *, is_mariadb: bool
     ) -> None:
-        """Set up the scan. `course_of` returns a table's schema history from a given GTID on."""
+        """Prepare to scan the transactions that a recovery skips. Given a GTID and a table, the
+        callback `course_of` returns the DDL that changed the table after that transaction.
+        """
         super().__init__()
         self.found: dict[tuple[Table, str], LoggedDdlStatement] = {}
-        """For each table and column with a removed NULL, the DDL step that makes the column NOT
-        NULL.
+        """Maps each (table, column) that would still contain NULL if the transactions are skipped
+        to the later ALTER TABLE that makes the column NOT NULL.
         """
         self._course_of = course_of
         self._is_mariadb = is_mariadb

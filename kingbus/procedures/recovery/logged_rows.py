@@ -26,15 +26,17 @@ from kingbus.statements.statement import Statement, Table
 
 SAMPLED_TABLES_MAX: Final = 50
 SAMPLED_ROWS_MAX: Final = 200
-"""The maximum number of rows that are sampled from each table, both before and after the server's
-GTID position in the binlog.
+"""The maximum number of rows per table that are taken from the binlog to spot-check a restored
+server. The limit applies separately before and after the server's GTID position.
 """
 KEYLESS_ROWS_MAX: Final = 10
-"""The most rows sampled from a table without a unique key, where each lookup is a scan."""
+"""The maximum number of rows that are spot-checked on a restored server for a table without a
+unique key. The limit is low because each lookup scans the table.
+"""
 _ROW_VERSIONS_KEPT_MAX: Final = 8
 _UNPACKED_BYTES_MAX: Final = 8 << 20
-"""The limit on uncompressed bytes, because a compressed transaction may expand far beyond its
-size.
+"""The maximum number of uncompressed binlog bytes from which sample rows are taken. The limit is
+needed because a compressed transaction may expand to many times its stored size.
 """
 
 RowKey = tuple[str, ...]
@@ -53,20 +55,21 @@ class ExpectedRowState:
     image: RowImage
     gtid: str
     is_from_later_transaction: bool
-    """Whether the transaction `gtid` comes after the server's GTID position, so that the server
-    should not have applied it yet.
+    """Whether the restored server's GTID set lacks the transaction `gtid`. If so, the expected
+    values are that transaction's before-image, and otherwise its after-image.
     """
     change_sequence_number: int = 0
-    """For a row that was changed before the server's GTID position, the sequence number of that
-    change. A higher number is a more recent change.
+    """A counter that orders the sampled row changes which the restored server has already executed:
+    a higher number is a more recent change. It is 0 for a change that the server has not executed.
     """
     other_versions: list[RowImage] = field(default_factory=list)
-    """Other states of the row, nearest first: its earlier states if the row was sampled before the
-    server's GTID position, and otherwise its later states.
+    """Other values that the binlog shows for this row, nearest in time first: older values if the
+    restored server has executed the transaction `gtid`, and otherwise newer values. A server that
+    has one of them is not at its claimed GTID position.
     """
     later_change_gtids: list[str] = field(default_factory=list)
-    """For a row that was sampled after the server's GTID position, the GTIDs of the transactions
-    that produced its later states (`other_versions`).
+    """The GTIDs of the transactions that change this row after the restored server's GTID position,
+    one for each row image in `other_versions`.
     """
 
 
@@ -104,8 +107,8 @@ class BinlogRowSampler(TransactionReader):
             super().feed(data)
 
     def end_transaction(self) -> None:
-        """Finish a transaction without checking that its events are complete, because the sample
-        may contain only the beginning of the last transaction.
+        """Do nothing at the end of a transaction. Unlike the base class, accept an incomplete last
+        event, because the binlog sample is cut off at a byte limit.
         """
 
     def __iter__(self) -> Iterator[ExpectedRowState]:
@@ -114,8 +117,9 @@ class BinlogRowSampler(TransactionReader):
                 yield from rows.values()
 
     def are_later_changes_known(self, row: ExpectedRowState) -> bool:
-        """Tell whether all changes that the scanned later transactions made to this row are known
-        and listed in `row.others`.
+        """Tell whether `row.other_versions` lists every change that the sampled transactions after
+        the restored server's GTID position made to this row. A statement-format change or a size
+        limit can make the list incomplete.
         """
         is_hidden = self._is_over or any(
             map(row.table_structure.table.may_be_same_table, self._hidden)

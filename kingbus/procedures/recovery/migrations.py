@@ -46,8 +46,9 @@ class MigrationFindings:
     before the first skipped transaction. Empty if the server is already past a skipped transaction.
     """
     lossy_type_changes: Sequence[tuple[str, str]] = ()
-    """The columns that are narrowed or converted after the skipped transactions, each as the DDL's
-    GTID and a warning text.
+    """The ALTER TABLE statements after the skipped transactions that narrow or convert a column, so
+    that the preserved rows may not fit. Each item is the statement's GTID and a warning for the
+    operator.
     """
     not_null_conflicts: Sequence[tuple[str, str]] = ()
     """The columns that later DDL makes NOT NULL, but that still contain NULL if the unwanted
@@ -71,11 +72,11 @@ def read_migrations(
     left_out: GtidSet,
     wanted: Callable[[Table], bool],
 ) -> MigrationFindings:
-    """Find the schema changes and backfills that a recovery applies to the tables of the
-    transactions that it skips.
+    """For a recovery that skips unwanted transactions, find later ALTER TABLE statements and data
+    migrations that may miss or damage the rows which skipping preserves.
 
-    The server must not have applied any part of the plan yet. Without a server, only backfills are
-    found. Raises KingbusError.
+    Call this before the restored server `target` applies anything. If `target` is None, only data
+    migrations are found. Raises KingbusError.
     """
     if not (changes := plan.get("left_out_tables", {})):
         return MigrationFindings()
@@ -228,7 +229,8 @@ def _read_create_table_statements(
     for table in target.tables() & {
         name for each in tables for name in ahead.tables.get_all_table_names(each)
     }:
-        # Skip MEMORY tables, because opening such a table would log a transaction.
+        # Skip tables such as MEMORY tables, for which no structure is returned. SHOW CREATE TABLE
+        # would open a MEMORY table, and the server would then log a transaction that empties it.
         if target.read_table_structure(table):
             statement = read_statement(target.definition(table), table.schema)
             if not statement.is_unreadable:
@@ -238,7 +240,9 @@ def _read_create_table_statements(
 def _lossy_column_changes(
     known: TableHistory, table: Table, point: int, blank: ColumnDefinition
 ) -> Iterator[str]:
-    """Yield a description of each column whose values the DDL statement at `point` may change."""
+    """Yield a description of each column of `table` whose stored values may be altered by the DDL
+    statement at index `point` of the history `known`, for example because its type is narrowed.
+    """
     course = known.get_schema_history(table, point, point + 1)
     after = (
         known.get_schema_history(course.table, point + 1, point + 1).known_initial_columns
@@ -251,8 +255,9 @@ def _lossy_column_changes(
             continue
         unnamed = replace(blank, charset=old.charset or new.charset or "utf8mb4")
         types = definition_from_ddl(old, unnamed), definition_from_ddl(new, unnamed)
-        # Accept any wider integer type. Only a negative value could be lost, and such a value
-        # either stops replication or is found when the rows are looked up.
+        # Do not warn about a change to a wider integer type. Only a negative value could be lost,
+        # in a change to unsigned, and that either stops replication or is detected when the
+        # recovered rows are verified.
         reason = "" if is_wider_integer(*types) else value_loss_reason(*types)
         if not (
             reason or keeps_enum_member_numbers(old.enum_or_set_members, new.enum_or_set_members)

@@ -41,7 +41,9 @@ short enough.
 
 
 def find_first_transactions(history: RelayLogClient, gtids: GtidSet) -> list[FoundTransaction]:
-    """Find the first transactions of a GTID set in the log, oldest first."""
+    """Search the relay's binlog for the oldest transactions of `gtids`, and return up to
+    `SAMPLED_TRANSACTIONS_MAX` of them, oldest first.
+    """
     asked = GtidSet()
     for _, run in zip(range(_GTID_RANGES_PER_SEARCH_MAX), gtids.runs(), strict=False):
         asked.add(*run)
@@ -68,8 +70,9 @@ class RecoveredRowsCheck:
         restored backup is known to be older than a given transaction.
         """
         self.backfill_file: str | None = None
-        """The path of the file that lists the keys of recovered rows which later backfills have
-        missed.
+        """The path of a file with the keys of the recovered rows that a later data migration
+        missed, so that the operator can migrate those rows by hand. None if no such file was
+        written.
         """
         self._precedes = precedes
         self.rows: Counter[Table] = Counter()
@@ -80,9 +83,9 @@ class RecoveredRowsCheck:
         self._has_backup = has_backup
 
     def check_next_not_applied(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
-        """Yield warnings if the server's data shows the first transaction after the recovery's
-        target, which is usually the mistake. The backup may already have contained that
-        transaction.
+        """Yield warnings if the recovered server's data shows the effects of the transaction
+        `gtid`, before which the recovery was to stop (`--before`). The backup may already have
+        contained that transaction.
         """
         found = find_first_transactions(self._history, gtid) if self._has_backup else []
         tables = _TableResolver(
@@ -188,10 +191,10 @@ class RecoveredRowsCheck:
         related: set[Table],
         first: FoundTransaction,
     ) -> Iterator[str]:
-        """Look up on the recovered server the rows of one table that the mistake changed, and yield
-        a warning for the first difference.
+        """Verify that the rows of one table that the unwanted transactions changed have their
+        earlier values on the recovered server, and yield a warning for the first difference.
 
-        Only foreign keys between `related` tables are checked.
+        Also warn of rows that lack their foreign key parent, if both tables are in `related`.
         """
         lookup = RowLookup(self._target.query_with_long_timeout, shape)
         keys = [
@@ -293,9 +296,11 @@ class _TableResolver:
     def find_table_and_decoder(
         self, gtid: str, logged: Table, table_map: bytes
     ) -> tuple[TableStructure, ExactTable] | None:
-        """Return the server's definition of a logged table, and a decoder for its rows.
+        """For a row event that the transaction `gtid` logged for the table `logged`, return that
+        table's current definition on the recovered server, and a decoder for the event.
 
-        Return None for a table that is not to be compared. Raises NotReproducibleInSqlError.
+        Return None if the table was dropped or is not being recovered. Raises
+        NotReproducibleInSqlError.
         """
         point = self._timeline.ddl_position_of(self._found[gtid], self._timeline.start)
         table = self._timeline.current_table_name(logged, point)
@@ -327,8 +332,8 @@ def _table_was_replaced(timeline: DdlTimeline, table: Table) -> bool:
 def _list_emptied_tables(
     target: RestoredServer, statement: Statement, wanted: Callable[[Table], bool]
 ) -> list[str]:
-    """List the tables of a TRUNCATE or DROP that are empty or absent on the server, as if it had
-    run.
+    """List the tables named in a TRUNCATE or DROP `statement` that are empty or missing on the
+    recovered server. Such tables suggest that the unwanted statement was applied after all.
     """
     named, present = list(filter(wanted, statement.tables)), target.tables_and_sequences()
     if statement.verb == "TRUNCATE":

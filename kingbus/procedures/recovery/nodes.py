@@ -1,6 +1,5 @@
-"""Chooses the relay node from which the restored server replicates, and when to switch nodes.
-
-The decision uses the server's replica status and a monotonic time in seconds.
+"""Chooses the kingbus node from which a restored server replicates during a recovery, and moves to
+the next node if the server's replica status shows that it cannot connect.
 """
 
 from collections.abc import Sequence
@@ -11,7 +10,9 @@ from kingbus.procedures.recovery.target_status import TargetError
 from kingbus.servers.replica_status import ReplicaStatus
 
 NODE_UNREACHABLE_SECONDS_MAX: Final = 15.0
-"""How long a server tries to reach a node before it is sent to the next one."""
+"""How long a restored server may keep trying to connect to one kingbus node before the recovery
+points it at the next node.
+"""
 
 
 class RelayNodeSelector:
@@ -32,10 +33,11 @@ class RelayNodeSelector:
         return self._addresses[self._at]
 
     def switch_if_unreachable(self, replication: ReplicaStatus, *, now: float) -> str:
-        """Switch to the next node if the current node is unreachable, and return the reason, or "".
+        """If the restored server has been unable to connect to the current kingbus node for too
+        long, select the next node and return the reason. Otherwise return "".
 
-        A node that hangs accepts connections but sends nothing, so the server reports no error.
-        Raises TargetError if the server never reached any node, or if all nodes refuse its login.
+        A timeout is used because a hanging node causes no replication error. Raises TargetError if
+        the server has never reached any node, or if all nodes refuse its login.
         """
         if replication.receives == "Yes":
             self._was_reached, self._denied = True, 0

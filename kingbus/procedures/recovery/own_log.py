@@ -1,6 +1,7 @@
-"""Reads a MySQL server's own binary log to see what its executed transactions really changed.
+"""Reads a restored MySQL server's own binlog to find out whether the GTIDs that it counts as
+executed really changed data.
 
-A transaction that a recovery left out appears there as an empty transaction; see `steps`.
+A transaction that a recovery skipped appears there as an empty transaction.
 """
 
 from collections.abc import Collection
@@ -50,10 +51,11 @@ def was_applied(server: Client, gtid: GtidSet, executed: GtidSet) -> bool | None
 def changed_no_application_data(
     server: Client, gtids: GtidSet, executed: GtidSet, in_memory: Collection[Table] = ()
 ) -> bool:
-    """Tell whether the binary log proves that these transactions changed no application data.
+    """Tell whether the server's binlog proves that the transactions `gtids` changed no application
+    data.
 
-    They may have changed system tables, as a new password does, or emptied the MEMORY tables
-    `in_memory`.
+    Changes to system tables, such as a new password, are allowed, and so is emptying the MEMORY
+    tables `in_memory`.
     """
     left = gtids.count()
     try:
@@ -77,8 +79,9 @@ def changed_no_application_data(
 def only_emptied_memory_tables(
     server: Client, gtids: GtidSet, executed: GtidSet, in_memory: Collection[Table]
 ) -> bool:
-    """Tell whether the binary log proves that these transactions only emptied the tables
-    `in_memory`.
+    """Tell whether the server's binlog proves that the transactions `gtids` did nothing but empty
+    the MEMORY tables `in_memory`. MySQL logs such a transaction when it first opens a MEMORY table
+    after a restart.
     """
     left = gtids.count()
     try:

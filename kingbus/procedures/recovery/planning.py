@@ -1,5 +1,5 @@
-"""Requests recovery plans from the relay, and finds out which transactions the restored server must
-skip.
+"""Asks the relay for the plan of a point-in-time recovery (the binlog range that a restored server
+must replay), and determines which transactions the server must skip.
 """
 
 from collections.abc import Sequence
@@ -37,14 +37,15 @@ relay may have to read a large archived binlog file.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecoveryOptions:
-    """The options of `kingbus recover run`.
+    """The options of `kingbus recover run`, a point-in-time recovery.
 
-    `recovery_target` has the API's field `before`, `after` or `until`, and `skipped_gtids` has the
-    transactions not to apply. `backup` describes the server's contents, if the operator named a
-    backup. `relay_addresses` are where the server reaches the relay, by default the members'
-    listeners. `may_end_at_last_received` accepts that the source may have committed more before the
-    end than the relay received. The server's binary log may be deleted if it has exactly the GTIDs
-    `discardable_gtids`.
+    `recovery_target` says where to stop (`before`, `after` or `until`), and `skipped_gtids` which
+    transactions not to apply. `backup` describes the restored backup, if the operator named one.
+    `relay_addresses` overrides the addresses at which the restored server reaches the relay.
+
+    `may_end_at_last_received` allows the recovery even if the relay may lack commits from before
+    the target time. `discardable_gtids` permits resetting the restored server's binlog if it holds
+    exactly those GTIDs.
     """
 
     recovery_target: BeginRecovery
@@ -60,15 +61,17 @@ class RecoveryOptions:
 
 
 class RecoveryPlanner:
-    """Requests recovery plans from the relay for one run. All methods block."""
+    """Asks the relay which binlog range the restored server must replay during `kingbus recover
+    run`, and tracks which transactions it must skip. All methods block.
+    """
 
     def __init__(self, api: AdminClient, target: RestoredServer, options: RecoveryOptions) -> None:
         self._api = api
         self._target = target
         self._options = options
         self.only = options.table_patterns
-        """The patterns of `--only`, plus the tables that the run adds because of renames or foreign
-        keys.
+        """The patterns of the tables to recover: those given with `--only`, plus the tables that
+        the recovery has added because renames or foreign keys require them.
         """
         self.earlier: GtidSet | None = None
         """The GTIDs that an earlier, interrupted recovery of this server skipped, or None if they
@@ -89,8 +92,8 @@ class RecoveryPlanner:
             "search": False,
             **fields,
         }
-        # Compress the GTID set, because after an interrupted run the set may have a gap for every
-        # skipped transaction of a batch job.
+        # Compress the GTID set for the request. After an interrupted recovery that skipped
+        # thousands of transactions, the set may consist of thousands of ranges.
         if backup := body.get("backup_gtids"):
             body["backup_gtids"] = compress_gtid_text(backup)
         if self.only:
@@ -149,8 +152,8 @@ class RecoveryPlanner:
         )
 
     def _was_applied(self, status: TargetStatus, gtid: GtidSet) -> bool | None:
-        """Tell whether the server really applied a GTID that it counts as executed; None if
-        unknown.
+        """Tell whether the restored server really applied the changes of `gtid`, rather than
+        skipping it with an empty transaction. Return None if that is unknown.
         """
         if self.earlier is not None and not (gtid := gtid.subtract(self.earlier)):
             return False
@@ -170,8 +173,8 @@ def check_start_gtids(
     """Raise TargetError if the restored server's GTID set has gaps, and it is unclear whether the
     server's data contains those transactions.
     """
-    # Check the gaps in the GTID set only in a first run. After an interrupted run, the gaps are
-    # transactions that were skipped or are being applied.
+    # Check the restored server's GTID set for missing transactions only in a first run. After an
+    # interrupted recovery, GTIDs are missing because they were skipped or are still being applied.
     if not checks.has_interrupted_recovery(status):
         plan_after = partial(_request_plan_up_to_gtid, api, start, channel)
         check_gtid_gaps_unapplied(
@@ -180,7 +183,9 @@ def check_start_gtids(
 
 
 def find_backup_gtid_gaps(api: AdminClient, start: GtidSet, channel: str) -> GtidSet:
-    """Return the transactions that a backup's GTID set lacks before its newest transaction."""
+    """Return the GTIDs that precede a backup's newest transaction in the relay's binlog, but are
+    missing from the backup's GTID set `start`.
+    """
     return find_gtid_gaps(
         start, RelayLogClient(api, channel), partial(_request_plan_up_to_gtid, api, start, channel)
     )[0]
@@ -205,7 +210,9 @@ def plan_fields_for_end(end: BeginRecovery) -> PlanRecovery:
 
 
 def plan_fields_for_backup(backup: BackupContents) -> PlanRecovery:
-    """Convert a backup's GTID set or position to the fields of a request for a plan."""
+    """Convert a backup's GTID set, or else its binlog file and position, to the JSON fields of an
+    admin API request for a recovery plan.
+    """
     if backup.gtids is not None:
         return {"backup_gtids": str(backup.gtids)}
     return {"backup_file": backup.binlog_file, "backup_position": backup.position}

@@ -27,10 +27,10 @@ from kingbus.texts import quote_sql_identifier
 def list_names_to_add_to_filter(
     patterns: TablePatterns, survey: OnlyData, tables: Collection[Table] | None
 ) -> list[str]:
-    """List the other names that the tables of `--only` have during the recovery, which must be
-    added to the table filter so that it follows RENAME TABLE.
+    """List the table names to add to the `--only` filter of a recovery, because RENAME TABLE gives
+    the selected tables those names at some point in the replayed binlog.
 
-    `tables` are the tables that the server has, or None if they are unknown.
+    `tables` are the restored server's tables, or None if they are unknown.
     """
     found = [
         other["table"]
@@ -71,8 +71,8 @@ def check_rename_schemas_exist(
 
 
 def names_given_after_end(survey: OnlyData) -> list[Table]:
-    """List the new names that the source gave to tables by renaming them after the recovery's
-    target.
+    """List the new names of the tables that the source renamed after the point in time at which the
+    recovery stops.
     """
     return [_parse_table_pattern(name) for name in survey.get("later_names", {}).values()]
 
@@ -131,8 +131,8 @@ def select_requested_tables(
 
 
 def current_names_at_source(survey: OnlyData, tables: Collection[Table]) -> dict[Table, Table]:
-    """Map each of the `tables` that the source renamed after the recovery's target to its current
-    name on the source.
+    """Map each of the recovered `tables` that the source renamed after the recovery's stopping
+    point to its current name on the source.
     """
     return {
         table: _parse_table_pattern(new)

@@ -1,4 +1,6 @@
-"""The privileges that a recovery needs at the restored server."""
+"""Lists the MySQL privileges that `kingbus recover run` needs on the server that was restored from
+a backup.
+"""
 
 from typing import Final
 
@@ -16,7 +18,9 @@ INSPECTION_PRIVILEGES: Final[PrivilegeNeeds] = (
     ),
     *SEE_REPLICATION,
 )
-"""The privileges for the checks before a recovery, which change nothing."""
+"""The MySQL privileges needed to inspect a restored server, without changing it, before a recovery
+starts.
+"""
 REQUIRED_RECOVERY_PRIVILEGES: Final[PrivilegeNeeds] = (
     *INSPECTION_PRIVILEGES,
     *REPLICATION_ADMIN_PRIVILEGES,

@@ -54,8 +54,8 @@ from kingbus.texts import escape_and_truncate
 
 PROGRESS_POLL_SECONDS: Final = 0.5
 STALL_REPORT_SECONDS: Final = 60.0
-"""How long a server may apply nothing before that is reported as a large transaction or a
-problem.
+"""How long the restored server may apply no transaction before the recovery tells the operator, who
+can then check for a very large transaction or a replication problem.
 """
 REPLICATION_RESTARTS_MAX: Final = 5
 """How many times a recovery restarts the restored server's replication if it keeps stopping
@@ -64,9 +64,10 @@ immediately.
 
 
 class PointInTimeRecovery:
-    """One run of `kingbus recover run`. All methods block.
+    """Runs `kingbus recover run`: makes a server that was restored from a backup replicate from the
+    relay up to a chosen transaction. All methods block.
 
-    `report` receives messages, and `shown` receives the progress.
+    The callback `report` receives messages for the operator, and `shown` receives progress updates.
     """
 
     def __init__(
@@ -104,12 +105,12 @@ class PointInTimeRecovery:
         recovered.
         """
         self.wanted: list[Table] = []
-        """The recovered tables that the operator asked for, without those that were added
-        automatically.
+        """The recovered tables that the operator listed with `--only`, excluding the tables that
+        kingbus added because of renames or foreign keys.
         """
         self.renamed: dict[Table, Table] = {}
-        """The current names of the recovered tables that the source has renamed after the
-        recovery's target.
+        """Maps each recovered table that the source renamed after the recovery's stopping point to
+        its current name on the source.
         """
         self.cautions: list[str] = []
         """Warnings that the recovered tables may not be the tables that the operator means by
@@ -201,8 +202,9 @@ class PointInTimeRecovery:
                 stage.gtids_to_skip_at_end
                 and (replication := self._target.read_replica_status()) is not None
             ):
-                # Delete the temporary users of finished stages now, because the relay allows only a
-                # few recovery users at a time.
+                # Delete the temporary replication users with which the restored server replicated
+                # earlier parts of the binlog, because the relay allows only a few such users at a
+                # time.
                 self._delete_recovery_users(self._users - {replication.user})
         self._detach_and_check_gtids(status, GtidSet.parse(plan["end"]))
         self.verification.check_result(plan, scope, start)
@@ -261,8 +263,8 @@ class PointInTimeRecovery:
                 f"run had stopped at this replication error: {error}"
             )
         plan = self.planner.request_plan({"backup_gtids": ""})
-        # Also allow the transactions that were lost in a change of source, because the server's
-        # backup may have contained them.
+        # Do not count as beyond the recovery's target the transactions that a former source
+        # committed but its successor never applied, because the restored backup may contain them.
         end = GtidSet.parse(plan["end"]).union(abandoned_gtids_of_plan(plan))
         checks.check_not_past_end(status, end)
         known = {found["user"]: found for found in self._api.get_recoveries()}
@@ -280,8 +282,9 @@ class PointInTimeRecovery:
         return status
 
     def _record_table_filter(self, status: TargetStatus, scope: RecoveryScope | None) -> None:
-        """Record at the relay that the server gets only some tables, which its GTID set will not
-        show.
+        """In a recovery with `--only`, record in the kingbus cluster which tables the restored
+        server receives. Its GTID set will not reveal that the changes to all other tables were
+        filtered out.
         """
         if scope is not None:
             self.verification.warn(*scope.warnings)
@@ -314,18 +317,19 @@ class PointInTimeRecovery:
     def _iter_replication_stages(
         self, plan: RecoveryPlanData, start: GtidSet
     ) -> Iterator[ReplicationStage]:
-        """Yield the stretches of replication that lead to the recovery's target. MariaDB may need
-        several, because it stops before each transaction to skip.
+        """Yield the stages in which the restored server replicates up to the recovery's target.
+        MySQL needs one stage, whereas MariaDB may stop before each transaction to skip.
 
-        The temporary relay user of each stretch is created only when it is needed.
+        Each stage's temporary replication user is created on the relay only when the stage is
+        reached.
         """
         end, is_mariadb = GtidSet.parse(plan["end"]), self._target.dialect.is_mariadb
         if not find_missing_gtids(start, end):
             return
         without = encode_gtids_for_request(self._options.skipped_gtids)
-        # For a few transactions, stop MariaDB before each one to skip it, which works with relay
-        # nodes of any version. For many, ask the relay to send them as empty transactions, because
-        # each stop takes a second.
+        # MariaDB can skip transactions in two ways. For a few, stop replication before each and
+        # advance gtid_slave_pos, which works with any kingbus version. For many, have the relay
+        # send them as empty transactions, because each stop takes a second.
         empties = is_mariadb and has_too_many_to_list(self._options.skipped_gtids)
         for stop in plan["stops"] if is_mariadb and not empties else ():
             passed, before = transactions(stop["gtid"]), GtidSet.parse(stop["before"])
@@ -338,8 +342,8 @@ class PointInTimeRecovery:
                     body, before, abandoned_gtids_of_plan(plan), passed=passed
                 )
             else:
-                # Create no relay user for this stage, because the transaction to skip is the
-                # server's next, so there is nothing to replicate first.
+                # The transaction to skip is the next one that the restored server would apply.
+                # Nothing has to be replicated first, so no temporary replication user is needed.
                 yield ReplicationStage(end=before, gtids_to_skip_at_end=passed)
         left_out = GtidSet() if is_mariadb else self._options.skipped_gtids
         body = {**self._options.recovery_target, "without": without}
@@ -386,8 +390,8 @@ class PointInTimeRecovery:
         )
 
     def _resolve_relay_addresses(self, listeners: Sequence[str]) -> Sequence[Address]:
-        """Return the addresses at which the server reaches the relay. Raises TargetError if there
-        are none.
+        """Return the addresses of the kingbus nodes from which the restored server can replicate:
+        those given by the operator, or else `listeners`. Raises TargetError if there are none.
         """
         found = self._options.relay_addresses or [Address.parse(text) for text in listeners]
         if not found:
@@ -399,8 +403,10 @@ class PointInTimeRecovery:
         return found
 
     def _replicate_to_stage_end(self, stage: ReplicationStage, plan: RecoveryPlanData) -> None:
-        """Make the restored server replicate, and wait until it has reached the stage's GTID set.
-        Report progress, and switch to another relay node if necessary.
+        """Make the restored server replicate from the relay until it has executed the GTID set
+        `stage.end`.
+
+        Report progress, and switch to another kingbus node if the current node is unreachable.
         """
         nodes, standstill = (
             RelayNodeSelector(stage.addresses, now=time.monotonic()),
@@ -498,7 +504,9 @@ class PointInTimeRecovery:
 
 
 class _StallDetector:
-    """Detects that a server applies nothing, and repeats the report at doubling intervals."""
+    """Detects that the restored server's executed GTID set has stopped growing during a recovery,
+    and decides when to tell the operator, at doubling intervals.
+    """
 
     def __init__(self) -> None:
         self._executed: GtidSet | None = None
@@ -506,8 +514,8 @@ class _StallDetector:
         self._after = Backoff(STALL_REPORT_SECONDS, float("inf"))
 
     def stalled_seconds_to_report(self, executed: GtidSet) -> int:
-        """Return for how many seconds the server has applied nothing if a report is due, and
-        otherwise 0.
+        """Return for how many seconds the restored server's GTID set `executed` has been unchanged,
+        if it is time to tell the operator. Otherwise return 0.
         """
         now = time.monotonic()
         if executed != self._executed:

@@ -32,11 +32,13 @@ from kingbus.texts import escape_and_truncate, format_count_with_noun
 
 SAMPLED_TRANSACTIONS_MAX: Final = 500
 SAMPLED_BINLOG_BYTES_MAX: Final = 1 << 20
-"""The number of binlog bytes that are read before, and again after, the server's GTID position in
-order to sample rows.
+"""How many bytes of binlog are read on each side of a restored server's GTID position, to collect
+sample rows for checking the server's data.
 """
 SCANNED_ROWS_MAX: Final = 50_000
-"""The largest table, in rows, that is compared even though it has no unique key."""
+"""A table without a unique key is included in the spot check of a restored server only if it has at
+most this many rows, because each lookup scans the table.
+"""
 _EXAMINED_MISMATCHES_MAX: Final = 50
 
 
@@ -49,8 +51,8 @@ class RowSampleResult:
     compared_row_count: int = 0
     compared_table_count: int = 0
     rows_from_executed_gtids: int = 0
-    """The number of compared rows that come from transactions which the server counts as
-    executed.
+    """How many of the sample rows that were compared with the restored server were taken from
+    transactions in the server's executed GTID set.
     """
     differ: int = 0
     example_difference: str = ""
@@ -122,12 +124,12 @@ def _row_proves_position(target: RestoredServer, row: ExpectedRowState) -> bool:
 def find_provably_unapplied(
     history: RelayLogClient, target: RestoredServer, holes: GtidSet, upto: GtidSet
 ) -> GtidSet:
-    """Return the transactions from the gaps (`holes`) in a restored server's GTID set that the
-    server has provably not applied.
+    """Of the transactions `holes`, which are missing from a restored server's GTID set, return
+    those whose changes are provably absent from its data too.
 
-    Apart from the gaps, the server is at the GTID set `upto`. The proof is a row that the
-    transaction changed, and that the server has in its earlier state, to which the row never
-    returned.
+    `upto` is the server's GTID set including `holes`. The proof is a row that the transaction
+    changed, and that still has its earlier values on the server although the binlog never restores
+    them.
     """
     found, has_gap = _find_newest_transactions(history, upto)
     found = list(dropwhile(lambda hit: not holes.contains(parse_single_gtid(hit["gtid"])), found))
@@ -170,8 +172,8 @@ def compare_sample_with_binlog(
     earlier, has_gap = _find_newest_transactions(history, received.subtract(ahead))
     history.stream_transactions([] if has_gap else _newest_within_byte_limit(earlier), logged)
     later, has_gap = history.find_oldest_in_gtid_set(ahead, limit=SAMPLED_TRANSACTIONS_MAX)
-    # If the stored binlog has a gap, use only the transactions up to the recovery's target, because
-    # a complete plan has no gap before its target.
+    # If the relay lacks some later binlog files, sample only the transactions up to the recovery's
+    # target. The recovery plan has already confirmed that those are all available.
     if has_gap:
         later = [
             hit for hit in later if not find_missing_gtids(end, parse_single_gtid(hit["gtid"]))

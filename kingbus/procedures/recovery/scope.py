@@ -1,5 +1,5 @@
-"""Determines which tables a recovery with `--only` applies, by querying the relay and the restored
-server for the checks in `selection`.
+"""Determines which tables `kingbus recover run --only` must recover. This module queries the relay
+and the restored server, and passes the results to the checks in the module `selection`.
 """
 
 from collections.abc import Callable, Sequence
@@ -137,10 +137,11 @@ def check_scope_for_manual_attach(
     server_uuid: str,
     channel: str,
 ) -> list[str]:
-    """Run the checks of `determine_recovery_scope` for a server that is attached by hand, and
-    return the warnings.
+    """Check that the tables in `only` can be recovered separately on a restored server whose
+    replication the operator sets up by hand, and return warnings.
 
-    No backup is named, because the server will request whatever its own GTID set lacks.
+    The check starts from the server's own GTID set rather than from a backup, because the server
+    will request every transaction that this set lacks.
     """
     start = status.executed.subtract(locally_written_gtids(status))
     if status.user_table_count and not start:

@@ -30,7 +30,9 @@ RECOVER_ALL_HINT: Final = "restore a backup of all tables, and recover it withou
 _MISSING_TABLE_ERROR_CODES: Final = frozenset((1049, 1146))
 """MySQL's error codes for an unknown schema and an unknown table."""
 ADD_WITHOUT_HINT: Final = "add --without"
-"""The words in a hint that tell the operator how to leave out a transaction."""
+"""The phrase that error hints put before a GTID to tell the operator how to make the recovery skip
+that transaction.
+"""
 
 
 def format_only_option(only: Sequence[str]) -> str:
@@ -91,8 +93,8 @@ def filter_start_gtids(
         return start
     since = GtidSet.parse(record["since"])
     if only and record["only"]:
-        # Accept any table filter if the earlier run applied nothing, or if the server was restored
-        # again.
+        # Allow a different `--only` list than in the earlier recovery if that recovery applied
+        # nothing, or if the server has been restored from the backup again.
         if not find_missing_gtids(since, start):
             return start
         if set(only) == set(record["only"]):
@@ -123,8 +125,9 @@ def check_all_filterable(
     only: Sequence[str] = (),
     leaving_out: str = ADD_WITHOUT_HINT,
 ) -> None:
-    """Raise TargetError if the recovery would reach a transaction that the table filter (`--only`)
-    cannot filter, and that the operator has not chosen to skip.
+    """Raise TargetError if a recovery with `--only` would reach a transaction that the relay cannot
+    split by table, such as a change logged in statement format, unless the operator skips it with
+    `--without`.
     """
     ahead = [
         transaction
@@ -132,7 +135,8 @@ def check_all_filterable(
         if find_missing_gtids(start, gtid := parse_single_gtid(transaction["gtid"]))
         and (transaction["is_lasting"] or not left_out.contains(gtid))
     ]
-    # The relay stops listing unfilterable transactions at this limit, so more of them may follow.
+    # The relay lists only a limited number of the transactions that `--only` cannot filter. If the
+    # list is full, unlisted ones may follow, so refuse the recovery.
     if not ahead and len(survey["unfilterable"]) > SKIPPED_INDIVIDUALLY_MAX:
         raise TargetError(
             f"more than {SKIPPED_INDIVIDUALLY_MAX} transactions cannot be filtered by --only, and "
@@ -144,8 +148,8 @@ def check_all_filterable(
         return
     first = next((transaction for transaction in ahead if transaction["is_lasting"]), ahead[0])
     may_skip = not first["is_lasting"] and len(ahead) + left_out.count() <= SKIPPED_INDIVIDUALLY_MAX
-    # Suggest skipping only the transactions that share the reason shown in the message, so that the
-    # operator skips none for an unknown reason.
+    # In the hint, suggest `--without` only for the transactions that cannot be filtered for the
+    # reason shown in the error, so that the operator never skips a transaction without knowing why.
     skipped = _group_gtids_by_reason(ahead)[first["reason"]] if may_skip else []
     otherwise = RECOVER_ALL_HINT
     if parents := sorted(survey.get("parents", ())):
@@ -190,8 +194,8 @@ def _unfilterable_error(
 
 
 def check_replication_errors(replication: ReplicaStatus, *, is_filtered: bool) -> None:
-    """Raise TargetError if replication has stopped because of the table filter or a missing
-    table.
+    """Raise TargetError if the restored server's replication has stopped because the relay could
+    not apply `--only` to a transaction, or because the server lacks a table or schema.
     """
     if refusal := parse_filter_refusal(replication.receive_error.text):
         skipped = [refusal.transaction] if refusal.may_skip else []
@@ -221,8 +225,9 @@ def check_patterns(
     """
     for table in tables:
         error = patterns.case_error(table.schema, table.name)
-        # Raise the error about wrong letter case only if a pattern selects the table, which means
-        # that the wrong case is in an exclusion.
+        # A pattern of `--only` differs from this table's name only in letter case. Raise here if
+        # the table is selected anyway, because a mistyped exclusion (`!table`) then fails to
+        # exclude it.
         if error and patterns.most_specific_pattern(table.schema, table.name):
             raise TargetError(reword_for_option("--only", error))
     absent = patterns.inclusions_without_match(
@@ -264,10 +269,11 @@ def list_related_table_patterns(
 def find_future_parent_tables(
     patterns: TablePatterns, survey: OnlyData, tables: Collection[Table]
 ) -> list[str]:
-    """Return patterns for the tables to which the listed tables gain foreign keys during the
-    recovery.
+    """Return patterns for the parent tables that must be added to `--only`, because DDL replayed by
+    the recovery gives the selected tables foreign keys to them.
 
-    A table is included only if the server has it, or has the schema in which it will be created.
+    A parent is included only if the restored server has that table, or has the schema in which the
+    table will be created.
     """
     names, found = [(table.schema, table.name) for table in tables], []
     for text, is_created in sorted(survey.get("parents", {}).items()):
@@ -294,9 +300,10 @@ def _reachable_tables(patterns: TablePatterns, steps: Sequence[tuple[Table, Tabl
 def check_crossing_foreign_keys(
     patterns: TablePatterns, keys: Collection[ForeignKey], more: Sequence[str] = ()
 ) -> None:
-    """Raise TargetError if a foreign key connects a listed table with an unlisted table.
+    """Raise TargetError if a foreign key connects a table that `--only` selects for recovery with a
+    table that it does not select.
 
-    `more` is the result of `list_related_table_patterns`, which the hint suggests adding.
+    `more` holds the patterns of related tables, which the error's hint suggests adding to `--only`.
     """
     crossing = [
         key
@@ -345,8 +352,8 @@ def check_crossing_foreign_keys(
 
 
 def _add_foreign_key_sql(key: ForeignKey) -> str:
-    """Build the ALTER TABLE that adds this foreign key, which must have no action that changes
-    rows.
+    """Build the ALTER TABLE statement that recreates this foreign key. ON DELETE and ON UPDATE
+    clauses are omitted, so the key must not cascade or set values.
     """
     own, other = (
         ", ".join(map(quote_sql_identifier, names))
@@ -392,10 +399,11 @@ def list_skipped_change_warnings(
 def check_checksum_tables(
     survey: OnlyData, tables: Collection[Table], triggered: Collection[Table]
 ) -> Iterator[str]:
-    """Raise TargetError if pt-table-checksum's table has a trigger, which may write any table.
+    """Raise TargetError if the results table of pt-table-checksum has a trigger. The tool logs in
+    statement format, so `--only` cannot tell which tables the trigger wrote.
 
-    The tool logs statements, so the log lacks what the trigger did. Yields a warning if the table
-    is not among the server's `tables`.
+    Yield a warning instead if the restored server lacks the results table, so that its triggers
+    cannot be checked.
     """
     for name, gtid in survey["checksum_tables"].items():
         if name in map(str, triggered):
@@ -412,7 +420,9 @@ def check_checksum_tables(
 
 
 def warn_of_unused_exclusions(patterns: TablePatterns, tables: Collection[Table]) -> Iterator[str]:
-    """Warn of exclusions that match none of the server's tables, since they may be misspelled."""
+    """Yield a warning if an exclusion (`!table`) in `--only` matches no table on the restored
+    server, because it may be misspelled.
+    """
     names = [(table.schema, table.name) for table in tables]
     if unmatched := patterns.exclusions_without_match(names):
         yield (
@@ -431,5 +441,5 @@ def is_excluded(patterns: TablePatterns, name: str) -> bool:
 
 
 def is_table_selected(patterns: TablePatterns, table: Table) -> bool:
-    """Tell whether the patterns select this table for recovery."""
+    """Tell whether the patterns of `kingbus recover run --only` select this table for recovery."""
     return patterns.matches(table.schema, table.name)

@@ -33,10 +33,11 @@ keeps the request's URL short enough.
 def find_gtid_gaps(
     start: GtidSet, history: RelayLogClient, plan_after: Callable[[str], RecoveryPlanData]
 ) -> tuple[GtidSet, str]:
-    """Return the transactions that a GTID set lacks before its newest transaction, and that GTID.
+    """Return the GTIDs that are missing from the set `start` although the binlog has them before
+    the set's newest transaction, and the GTID of that newest transaction.
 
-    "Newest" refers to the order of the log, because Group Replication members number their
-    transactions in blocks.
+    "Newest" means last in the binlog rather than highest in number, because Group Replication
+    members assign numbers in blocks.
     """
     holes, newest, upto = GtidSet(), "", GtidSet()
     if gtid_set_flavor(start) != MYSQL or len(list(islice(start.runs(), 2))) < 2:

@@ -75,8 +75,8 @@ class ReplicationStage:
 def next_step(
     stage: ReplicationStage, replication: ReplicaStatus | None, executed: GtidSet
 ) -> NextRecoveryStep:
-    """Decide whether the restored server must be attached to the relay, be started, be waited for,
-    or has reached its target.
+    """Decide the next action of a recovery: configure the restored server's replication (ATTACH),
+    start it (START), wait for it (WAIT), or finish because `stage.end` is executed (REACHED).
 
     `executed` must have been read after `replication`. Raises TargetError if the server cannot
     continue.
@@ -181,8 +181,8 @@ def attach_statements(
     node `node` for one stage of a recovery. On MySQL, they also commit an empty transaction for
     each GTID to skip.
     """
-    # Stop and reset any earlier replication first, because parallel workers may have left gaps,
-    # which prevent a change of the source.
+    # Stop and reset any earlier replication first, because parallel workers may have left unapplied
+    # transactions in the relay log, which makes CHANGE REPLICATION SOURCE fail.
     statements = (
         [dialect.stop_replica_statement, dialect.reset_replica_statement] if is_set_up else []
     )
@@ -213,7 +213,9 @@ def skip_statements(dialect: Dialect, stage: ReplicationStage) -> list[str]:
 
 
 def detach_statements(dialect: Dialect, settings: Mapping[str, int]) -> list[str]:
-    """Return the statements that end replication and restore the server's own settings."""
+    """Return the SQL statements that remove the restored server's replication setup after a
+    recovery, and set the global variables back to the values in `settings`.
+    """
     return [
         dialect.stop_replica_statement,
         dialect.reset_replica_all_statement,

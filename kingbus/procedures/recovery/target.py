@@ -1,6 +1,7 @@
-"""Queries and controls the restored server, over a connection that is reopened when it is lost.
+"""Queries and controls the database server that was restored from a backup and is being recovered,
+reconnecting if the connection is lost.
 
-This module makes no decisions. Its results have the same form for MySQL and MariaDB.
+This module makes no decisions, and hides the differences between MySQL and MariaDB.
 """
 
 import time
@@ -46,13 +47,17 @@ POLL_SECONDS_MAX: Final = 30.0
 this time the server counts as hung or unreachable.
 """
 RECOVERY_LOCK_NAME: Final = "kingbus recover run"
-"""The name of the GET_LOCK lock that keeps other recoveries away until the connection closes."""
+"""The name of the MySQL user lock (GET_LOCK) that `kingbus recover run` holds on the restored
+server, so that only one recovery runs there at a time.
+"""
 LOCK_WAIT_SECONDS_MAX: Final = 5
 """The GET_LOCK timeout in seconds for the lock that allows only one recovery per server. The wait
 gives the server time to release the lock of an earlier `kingbus recover run` that was killed.
 """
 RECONNECT_SECONDS_MAX: Final = 600.0
-"""How long to wait for a lost server to return. Crash recovery after a restart may take minutes."""
+"""How long a recovery keeps trying to reconnect to the restored server. The limit is long because
+InnoDB crash recovery after a restart may take minutes.
+"""
 
 _NON_FILTER_VARIABLES: Final = frozenset(
     ("replicate_annotate_row_events", "replicate_events_marked_for_skip")
@@ -69,7 +74,9 @@ _T = TypeVar("_T")
 
 
 class RestoredServer:
-    """The server that is being recovered. All methods block, and only one thread may call them."""
+    """A connection to the database server that was restored from a backup and is being rolled
+    forward by a point-in-time recovery. All methods block, and only one thread may call them.
+    """
 
     def __init__(
         self,
@@ -130,8 +137,8 @@ class RestoredServer:
             self._read_seconds = STATEMENT_SECONDS_MAX
 
     def was_applied(self, gtid: GtidSet, executed: GtidSet) -> bool | None:
-        """Tell whether the server really applied a GTID that it counts as executed; None if
-        unknown.
+        """Tell from the server's binlog whether it really applied the changes of `gtid`, rather
+        than skipping it with an empty transaction. Return None if unknown, as always on MariaDB.
         """
         if self.dialect.is_mariadb:
             return None
@@ -158,13 +165,16 @@ class RestoredServer:
         )
 
     def require_privileges(self, needs: PrivilegeNeeds) -> None:
-        """Raise TargetError if the user lacks a privilege."""
+        """Raise TargetError if the MySQL user lacks any of the privileges `needs` on the restored
+        server.
+        """
         _with_target_errors(lambda: self._client.require_privileges(needs, error=TargetError))
 
     def wait_for_return(self, report: Callable[[str], None], lost: TargetLostError) -> None:
-        """Reconnect after the server was lost, and report the reason if the first attempt fails.
+        """Keep trying to reconnect to the restored server after the connection error `lost`, and
+        tell the operator once if the first attempt fails.
 
-        Raises TargetLostError if the server does not return.
+        Raises TargetLostError after `RECONNECT_SECONDS_MAX` seconds.
         """
         give_up_at = time.monotonic() + RECONNECT_SECONDS_MAX
         is_reported = False
@@ -199,8 +209,8 @@ class RestoredServer:
             self.run_statement(statement)
 
     def _try_recovery_lock(self) -> int:
-        """Take the recovery lock and return 0, or return the ID of the connection that holds the
-        lock.
+        """Try to take the MySQL user lock (GET_LOCK) that allows only one recovery per server.
+        Return 0 on success, or else the ID of the connection that holds the lock.
         """
         while True:
             got = f"GET_LOCK('{RECOVERY_LOCK_NAME}', {LOCK_WAIT_SECONDS_MAX})"
@@ -243,7 +253,9 @@ class RestoredServer:
         return self._select_value(f"@@GLOBAL.{variable}", "0").upper() in {"1", "ON"}
 
     def status(self) -> TargetStatus:
-        """Read everything that determines whether the server can be recovered."""
+        """Read the restored server's version, GTID sets, replication setup and other settings that
+        the safety checks before a recovery need.
+        """
         self.require_privileges(rights.INSPECTION_PRIVILEGES)
         version = self._select_value("VERSION()")
         self.dialect = Dialect.from_version_string(version)
@@ -292,8 +304,8 @@ class RestoredServer:
         return self._list_tables_except_types("'VIEW', 'SEQUENCE'")
 
     def tables_and_sequences(self) -> set[Table]:
-        """List the server's tables and sequences, which are the objects that a table filter can
-        name.
+        """List the restored server's user tables and MariaDB sequences, but not its views. These
+        are the objects that `--only` can select.
         """
         return self._list_tables_except_types("'VIEW'")
 
@@ -325,9 +337,10 @@ class RestoredServer:
         return {str(row["s"]): str(row["c"]) for row in rows}
 
     def _is_clone(self) -> bool:
-        """Tell whether the server's data came from CLONE.
+        """Tell whether the server's data was copied with MySQL's CLONE statement.
 
-        Only the clone plugin records that, and only if it replaced the data of a running server.
+        The clone plugin records that only if CLONE replaced the data of a running server, so False
+        is not conclusive.
         """
         has_plugin = self._count_rows_from("information_schema.plugins WHERE plugin_name = 'clone'")
         return bool(
@@ -348,10 +361,11 @@ class RestoredServer:
         ]
 
     def read_table_structure(self, table: Table) -> TableStructure | None:
-        """Read a table's definition.
+        """Read a table's columns, keys and triggers from the restored server, for comparing its
+        rows with the binlog.
 
-        Return None unless the table is an ordinary table whose changes are all logged under its own
-        name. Foreign keys are cached until `clear_definition_cache` is called.
+        Return None for system tables, views and tables whose changes are not fully logged, such as
+        MEMORY tables. Foreign keys are cached until `clear_definition_cache` is called.
         """
         if table.schema in SYSTEM_SCHEMAS:
             return None
@@ -414,8 +428,9 @@ class RestoredServer:
         )
 
     def list_value_setting_keys(self) -> list[tuple[str, Table, Table]]:
-        """List the foreign key actions that set values, each as the kind of change, parent and
-        child.
+        """List the foreign key actions that overwrite values in child rows (ON UPDATE CASCADE, or
+        SET NULL). Each item holds the triggering kind of change (update or delete), the parent
+        table and the child table.
         """
         return [
             (kind, key.parent, key.child)
@@ -503,9 +518,10 @@ class RestoredServer:
         return "a Galera cluster" if is_member else ""
 
     def read_executed_gtids(self) -> GtidSet:
-        """Read `gtid_executed`, or for MariaDB the later of the applied and the logged position.
+        """Read the server's executed GTID set: `gtid_executed` on MySQL, and on MariaDB the later
+        of gtid_slave_pos and gtid_binlog_pos in each domain.
 
-        A copy of a MariaDB source has only the logged position.
+        Both are needed because a copy of a MariaDB source has only gtid_binlog_pos.
         """
         if not self.dialect.is_mariadb:
             return GtidSet.parse(self._select_value("@@GLOBAL.gtid_executed"))
@@ -513,13 +529,17 @@ class RestoredServer:
         return GtidSet.parse(str(found))
 
     def _read_mariadb_positions(self) -> tuple[str, str]:
-        """Read MariaDB's applied position and its logged position."""
+        """Read MariaDB's gtid_slave_pos (applied as a replica) and gtid_binlog_pos (written to the
+        binlog).
+        """
         return self._select_value("@@GLOBAL.gtid_slave_pos"), self._select_value(
             "@@GLOBAL.gtid_binlog_pos"
         )
 
     def _purged_gtids(self) -> GtidSet:
-        """Read the executed GTIDs that the server's binary logs lack; see `TargetStatus.purged`."""
+        """Read the executed GTIDs that are not in the server's binlog files: gtid_purged on MySQL,
+        and on MariaDB the domains of gtid_slave_pos that gtid_binlog_pos lacks.
+        """
         if not self.dialect.is_mariadb:
             return GtidSet.parse(self._select_value("@@GLOBAL.gtid_purged"))
         applied, logged = (

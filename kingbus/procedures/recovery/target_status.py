@@ -1,5 +1,5 @@
-"""Defines the status of a restored server, from which a recovery decides whether and how to
-proceed, and the errors about that server.
+"""Defines the snapshot of a restored server's settings and GTID sets that `kingbus recover run`
+checks before it starts, and the errors that it raises about that server.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,11 +12,15 @@ from kingbus.statements.statement import Table
 
 
 class TargetError(KingbusError):
-    """The restored server refused a statement, or cannot be recovered."""
+    """Raised when the server that was restored from a backup rejects an SQL statement, or fails a
+    safety check of the point-in-time recovery.
+    """
 
 
 class TargetLostError(TargetError):
-    """The server cannot be reached."""
+    """Raised when the connection to the server that is being recovered is lost or cannot be
+    opened.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +57,6 @@ class TargetStatus:
     tables_clone_leaves_empty: Sequence[Table] = ()
     """The server's MyISAM, CSV and ARCHIVE tables, whose rows CLONE does not copy."""
     is_clone: bool = False
-    """Whether the server reports that CLONE created it. A clone into a directory does not report
-    that.
+    """Whether the server reports that its data was copied with MySQL's CLONE. A copy made with
+    CLONE ... DATA DIRECTORY does not report that.
     """

@@ -29,8 +29,8 @@ _KEYLESS_LOOKUP_BATCH_CHARS: Final = 3_000_000
 a table without a key. The limit is high because each such query scans the whole table.
 """
 _ROW_OVERHEAD_CHARS: Final = 40
-"""The number of characters that each row adds to a lookup query, in addition to the length of its
-values.
+"""The estimated characters of SQL syntax per row, on top of the row's values, in a query that looks
+rows up on the restored server. Used to keep each query below its size limit.
 """
 
 TableDecoderLookup = Callable[[str, Table, bytes], tuple[TableStructure, ExactTable] | None]
@@ -125,12 +125,13 @@ class TouchedRows(TransactionReader):
         )
 
     def iter_written_row_batches(self, table: Table) -> Iterator[list[RowBeforeAndAfter]]:
-        """Yield batches of the rows that the first unwanted transaction wrote to a table. A server
-        that has all of these rows may have applied that transaction.
+        """Yield batches of the rows that the first unwanted transaction wrote to `table`, with the
+        written values in `before_image`. A restored server that has all of these rows may have
+        applied that transaction.
 
-        The values to look up are in each row's `former` image. Nothing is yielded if the former
-        rows (`iter_changed_row_batches`) can already reveal the transaction. They cannot for an
-        INSERT into a table without a key, or for an UPDATE that did not log the former values.
+        This check is needed only for an INSERT into a table without a key, or an UPDATE that did
+        not log the old values. Otherwise nothing is yielded, because looking up the old values
+        (`iter_changed_row_batches`) is conclusive.
         """
         changed = "is_first AND (last <> '[]' AND last <> former OR copies <> 0 AND former <> '[]')"
         if not any(map(_old_values_prove_not_applied, self._rows(table, changed))):

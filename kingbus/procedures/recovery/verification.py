@@ -1,4 +1,6 @@
-"""Compares the server of a recovery with its backup and the log, and collects the warnings."""
+"""Verifies a point-in-time recovery by comparing the restored server's data with its backup and
+with the binlog, and collects warnings for the operator.
+"""
 
 import sqlite3
 from collections.abc import Callable
@@ -40,9 +42,10 @@ def make_table_predicate(scope: RecoveryScope | None) -> Callable[[Table], bool]
 
 
 class RecoveryVerifier:
-    """Checks the server's data before and after one recovery run, and collects the warnings.
+    """Checks the restored server's data before and after `kingbus recover run`, and collects
+    warnings for the final summary.
 
-    All methods block. `report` receives the messages.
+    All methods block. The callback `report` prints messages for the operator.
     """
 
     def __init__(
@@ -68,12 +71,13 @@ class RecoveryVerifier:
         the recovery, and for the rows that the unwanted transactions changed.
         """
         self.backfill_file: str | None = None
-        """The path of the file that lists the keys of recovered rows which later backfills have
-        missed.
+        """The path of a file with the keys of the recovered rows that a later data migration
+        missed, so that the operator can migrate those rows by hand. None if no such file was
+        written.
         """
         self.warnings: list[str] = []
-        """The warnings about how the server's data may differ from the source's data at the chosen
-        end.
+        """Warnings for the operator about how the recovered data may differ from the source's data
+        at the recovery's target point in time.
         """
 
     def warn(self, *texts: str) -> None:
@@ -87,8 +91,11 @@ class RecoveryVerifier:
     def check_contains_backup(
         self, status: TargetStatus, named: BackupContents, backup: GtidSet, *, resets: bool
     ) -> None:
-        """Raise TargetError unless the server contains the backup, as far as that can be
-        checked.
+        """Raise TargetError unless the restored server has the schemas, tables, row counts and
+        stored programs of the backup `named`.
+
+        If the recovery will reset the server's binlog (`resets`), also check that the reset deletes
+        nothing but the loading of the backup.
         """
         target, holds_dump = self._target, False
         tables = target.tables() if named.tables or named.schemas else set()
@@ -242,8 +249,8 @@ class RecoveryVerifier:
             self.warnings.append(warnings.unknown_outcome_warning(self._planner.left_out))
 
     def _add_server_side_warnings(self, plan: RecoveryPlanData) -> None:
-        """Add the warnings that require querying the recovered server: about foreign keys, triggers
-        and views that skipped transactions involve, and about prepared XA transactions.
+        """Query the recovered server, and warn if the skipped transactions may have had unlogged
+        effects through foreign keys, triggers or views, or if XA transactions are left prepared.
         """
         try:
             if changes := plan.get("left_out_tables"):
@@ -284,8 +291,9 @@ class RecoveryVerifier:
                 "were not applied"
             )
         try:
-            # Compare rows with the transaction after the target only if nothing was skipped,
-            # because otherwise the server's rows differ from the source's on purpose.
+            # Compare rows with the transaction named by `--before` only if the recovery skipped no
+            # other transactions. After skipping, the server's rows differ from the binlog's on
+            # purpose.
             self.warnings += check.check_next_not_applied(
                 transactions(following), compares_rows=not left_out
             )

@@ -1,7 +1,8 @@
-"""Builds the warnings about the data of a recovered server. This module does no I/O.
+"""Builds the warnings of `kingbus recover run` about ways in which the recovered data may be wrong.
+This module does no I/O.
 
-If there is any warning, a recovery does not claim that the server's data is exactly that of the
-chosen end. Plans from nodes of earlier versions lack some fields.
+With any warning, the command does not claim that the data is exactly as of the chosen point in
+time. Recovery plans from older kingbus nodes lack some fields, so those are read as optional.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -21,11 +22,13 @@ from kingbus.statements.statement import DDL, Table
 from kingbus.texts import escape_and_truncate
 
 RECEIVER_LAG_SECONDS_MAX: Final = 5
-"""The relay's replication lag in seconds up to which it is assumed to have every commit from before
-the operator typed the command.
+"""The largest replication lag of the relay, in seconds, at which a recovery assumes that the relay
+has all commits made before the command started. A larger lag causes a warning.
 """
 CLOCK_SKEW_SECONDS_MAX: Final = 60
-"""How far the source's clock may be ahead of the clock that set the backup file's time."""
+"""The tolerated clock difference, in seconds, when a binlog timestamp from the source is compared
+with a backup file's modification time.
+"""
 NO_ROWS_COMPARED_WARNING: Final = (
     "no row could be compared with the log at the start, so nothing shows that the server held "
     "the backup of that moment, and not another day's"

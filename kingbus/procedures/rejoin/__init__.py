@@ -1,14 +1,8 @@
-"""`kingbus source rejoin` and `source fence`: makes a former source or a fresh copy a replica.
+"""Implements `kingbus source rejoin`, which makes a former source or a fresh copy a replica of the
+relay, and `kingbus source fence`, which makes a server read-only.
 
-| module | contains |
-|---|---|
-| `sets` | which of its transactions are its own; pure |
-| `comparison` | asks it, the source and the relay for their sets, and checks its history |
-| `own_log` | reads them from its binary log, and saves them |
-| `confirmation` | whether clients may have been told of them; pure |
-| `rewind` | takes them back, with the machinery of `undo` |
-| `replication` | attaches it to the relay |
-| `errors` | the refusals |
-| `rights` | the privileges that it needs |
-| `runner` | the order of the steps |
+`runner` orders the steps. `comparison` and `sets` find the transactions that only this server has,
+`own_log` saves them from its binlog, `confirmation` decides whether clients may have seen them
+committed, and `rewind` undoes them. `replication` attaches the server to the relay, `rights` lists
+the required privileges, and `errors` defines the exceptions.
 """

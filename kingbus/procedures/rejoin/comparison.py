@@ -30,8 +30,11 @@ _DIVERGED_HISTORY_CODES: Final = frozenset(
 
 
 class GtidHistoryComparer:
-    """Compares a server's history with the relay's, without changing anything. The methods raise
-    InexactRewindError if the histories differ.
+    """Compares a former source's transactions with the relay's before that server becomes a
+    replica, without changing anything.
+
+    The methods raise InexactRewindError if the histories have diverged so that the server needs a
+    fresh copy of the data.
     """
 
     def __init__(
@@ -44,8 +47,9 @@ class GtidHistoryComparer:
     def split_shared_and_unreplicated(
         self, server: Server, state: DatabaseServerFacts
     ) -> GtidSplit:
-        """Split the server's transactions into those that it shares with the relay or source and
-        those that only it has, by GTIDs alone.
+        """Split a former source's executed GTID set into the GTIDs that the relay or the current
+        source also has, and the GTIDs that only this server has. The transactions' contents are not
+        compared.
         """
         # Read the server's GTIDs before the relay's, so that a new transaction cannot make the
         # server seem ahead.
@@ -79,8 +83,9 @@ class GtidHistoryComparer:
         split = compared()
         if had and not split.shared_gtids.overlaps(had):
             raise InexactRewindError("the server has no transaction in common with the source")
-        # Require a new copy, because a replica skips events with its own server id and would never
-        # get these transactions back.
+        # Refuse the server if it has lost transactions that it wrote itself as the source. A
+        # replica skips events with its own server_id, so only a fresh copy of the data can bring
+        # them back.
         if lost := subtract_known_gtids(
             state, select_gtids_written_by(state.uuid, relayed), split.shared_gtids
         ):
@@ -124,7 +129,8 @@ class GtidHistoryComparer:
         except AdminApiError:
             raise
         except KingbusError:
-            # Skip the comparison, because the server or the relay has purged this transaction.
+            # Skip comparing the commit times of the last GTID that the server shares with the
+            # relay, because one of the two has already purged that transaction.
             return
         if transaction_time(relayed).timestamp() < min(started, written - 1):
             raise InexactRewindError(

@@ -1,5 +1,6 @@
-"""Decides whether a former source may have confirmed to clients any of the commits that only it
-has. This module does no I/O.
+"""After a failover, decides whether the former source may have reported success to clients for
+commits that never reached the relay. Such commits must not be undone automatically. This module
+does no I/O.
 """
 
 import struct
@@ -16,14 +17,17 @@ from kingbus.servers.semi_sync import SAFE_TIMEOUT_SECONDS_MIN
 
 GTID_EVENT_TYPES: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
 CLOCK_SKEW_TOLERANCE_SECONDS: Final = 2
-"""The allowed difference between the clocks of a server and the relay."""
+"""The tolerated clock difference, in seconds, when a former source's commit times are compared with
+the time at which the relay lost that source.
+"""
 BLOCKED_COMMIT_WINDOW_SECONDS: Final = 2
-"""The longest plausible time between the first commit that waits for semi-sync and the last commit
-that still reaches the binary log.
+"""When semi-sync blocks a source, further commits reach its binlog for at most this many seconds.
+Unreplicated commits that span a longer time show that the source did not wait for acknowledgements.
 """
 BLOCKED_COMMIT_GROUPS_MAX: Final = 2
-"""How many commit groups MariaDB logs while semi-sync blocks: the waiting group and one more. A
-fence can release a third.
+"""How many group commits MariaDB writes to its binlog while waiting for a semi-sync
+acknowledgement: the waiting group and one more. Making the server read-only can release a third
+group.
 """
 _LOGICAL_CLOCK_STRUCT: Final = struct.Struct("<9xqq")
 """The layout of `last_committed` and `sequence_number`, which follow the transaction number in
@@ -45,16 +49,16 @@ class ServerRun:
     """
     was_shut_down: bool = False
     kept_committing: bool = False
-    """Whether one of the commits began after another had ended, which shows that commits did not
-    wait for semi-sync.
+    """Whether one of the former source's unreplicated commits began after another had completed.
+    That proves that commits did not wait for the relay's semi-sync acknowledgement.
     """
     may_have_kept_committing: bool = False
     commit_group_count: int = 0
 
 
 class ServerRunCollector:
-    """Splits a dump of the binary log into one `ServerRun` for each start of the server. The last
-    item of `all` is the current run.
+    """Reads a former source's binlog events, and summarizes its unreplicated commits in one
+    `ServerRun` for each start of mysqld. The last item of `all` covers the running mysqld.
     """
 
     def __init__(self) -> None:
@@ -68,16 +72,16 @@ class ServerRunCollector:
     def process_event(self, header: EventHeader, event: bytes, *, is_own: bool) -> None:
         if header.type == EventType.FORMAT_DESCRIPTION:
             if not self._is_rotated:
-                # Decide whether this file begins with a server start. The server clears `created`
-                # if the dump leaves out the file's first transaction, so that field is needed only
-                # for the first file.
+                # A binlog file that no Rotate event announced begins with a start of mysqld. For
+                # the first file of the stream, rely on the `created` timestamp instead, which the
+                # server clears if it skips that file's first transaction.
                 is_start = bool(self.all or FormatDescription.decode(event).created)
                 self.all.append(ServerRun(first_commits_were_relayed=not is_start))
                 self._sessions, self._group = set(), b""
             self._is_rotated, self._first_number = False, 0
         elif header.type == EventType.ROTATE:
-            # Count only real rotations. The artificial rotate events that a dump adds have no
-            # timestamp.
+            # Count only Rotate events that were really written to a binlog file. The artificial
+            # Rotate events that the server adds to a replication stream have a zero timestamp.
             self._is_rotated |= bool(header.timestamp)
         elif header.type == EventType.STOP:
             self.all[-1].was_shut_down = True
@@ -114,11 +118,11 @@ class ServerRunCollector:
 def reasons_commits_may_be_confirmed(
     runs: list[ServerRun], facts: DatabaseServerFacts, *, lost_at: float
 ) -> Iterator[str]:
-    """Yield the reasons why the server may have confirmed one of its unreplicated commits to a
-    client.
+    """Yield the reasons why a former source may have reported success to a client for a commit that
+    never reached the relay.
 
-    `lost_at` is the time at which the server was replaced as a lost source whose commits were known
-    to be safe, or else 0.
+    `lost_at` is the Unix time at which a failover replaced the server while semi-sync was known to
+    protect its commits, or 0 if the relay has no such record.
     """
     *earlier, present = runs
     semi_sync = facts.semi_sync
@@ -152,8 +156,9 @@ def reasons_commits_may_be_confirmed(
             yield went_on
     if present.kept_committing or present.commit_group_count > BLOCKED_COMMIT_GROUPS_MAX + 1:
         yield went_on
-    # A server without SET PERSIST forgets semi-sync at a restart, so its current setting says
-    # nothing about earlier runs.
+    # Report semi-sync being off only if that is relevant to the unreplicated commits. A server
+    # without SET PERSIST forgets semi-sync at a restart, so its current setting says nothing about
+    # commits before the restart.
     if not waits and (present.times or facts.dialect.can_persist):
         yield (
             "the server's semi-sync is off, or can time out and confirm commits without an "

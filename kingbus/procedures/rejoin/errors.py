@@ -1,4 +1,6 @@
-"""The errors with which a rejoin is refused."""
+"""Defines the errors that `kingbus source rejoin` raises when it refuses to make a former source a
+replica.
+"""
 
 from kingbus.errors import KingbusError
 
@@ -10,8 +12,8 @@ class OwnTransactionsError(KingbusError):
 
 
 class MaybeConfirmedError(OwnTransactionsError):
-    """The server may have confirmed its unreplicated transactions to clients, so an operator must
-    decide whether to rewind them.
+    """Raised when a former source may have reported success to clients for transactions that no
+    other server has. An operator must decide whether to undo them with `--rewind`.
     """
 
 
@@ -28,6 +30,6 @@ class InexactRewindError(KingbusError):
 
 
 class RebuildError(KingbusError):
-    """The server can become a replica only through a new copy of the data. The hint is the command
-    for that.
+    """Raised when a server can become a replica only after its data has been replaced with a fresh
+    copy. The error's hint is the `kingbus instance seed` command that makes the copy.
     """

@@ -1,5 +1,5 @@
-"""Reads the transactions that only a former source has from its binary log, and saves them as a
-binlog file.
+"""After a failover, a former source may have transactions that no other server received. This
+module reads those transactions from that server's binlog, and saves them in a local binlog file.
 """
 
 import os
@@ -52,10 +52,11 @@ class UnreplicatedLog:
 def read_unreplicated_transactions(
     server: Server, split: GtidSplit, directory: Path, spool: IO[bytes]
 ) -> UnreplicatedLog:
-    """Read the transactions that only this server has from its binary log, and save them in a file.
+    """Read a former source's unreplicated transactions from its binlog, and save them as a binlog
+    file in `directory`.
 
     The file is named after a hash of its events, so repeated attempts neither fill the disk nor
-    replace a different file. Raises ServerError, and KingbusError if the file cannot be written.
+    overwrite a different file. Raises ServerError, and KingbusError if the file cannot be written.
     """
     name = "".join(each if each.isalnum() or each in ".-" else "_" for each in server.address)
     found = UnreplicatedLog(
@@ -69,8 +70,9 @@ def read_unreplicated_transactions(
         for event in events:
             reader.process_event(event)
         found.file = directory / f"rejoin-{name}-{reader.digest.hexdigest()[:12]}.binlog"
-    # A MariaDB GTID set may include sequence numbers that were never used, so check only the last
-    # number of each range.
+    # Check that the binlog contained all unreplicated transactions. A MariaDB GTID range may
+    # include sequence numbers that were never used, so check only the last number of each range
+    # there.
     runs = split.unreplicated_gtids.runs()
     has_ends = all(found.gtids.contains_gtid(key, tag, last) for key, tag, _, last in runs)
     if not (
@@ -83,8 +85,8 @@ def read_unreplicated_transactions(
 
 
 def read_transaction_timestamp(server: Server, skipped: GtidSet, wanted: GtidSet) -> int | None:
-    """Return when the server logged the transaction `wanted`, or None if that is not the first
-    transaction after the set `skipped`.
+    """Stream the server's binlog, leaving out the GTIDs `skipped`, and return the Unix timestamp of
+    the first transaction. Return None if that transaction is not `wanted`.
     """
     crc_bytes = 0
     with closing(server.stream_binlog_events(skipped)) as events:
@@ -117,8 +119,8 @@ class _UnreplicatedEventReader:
             self._description, self._crc_bytes = event, FormatDescription.decode(event).crc_bytes
         elif header.type in GTID_EVENT_TYPES:
             self._begin_transaction(_decode_gtid(event, header, self._crc_bytes))
-        # End the current transaction at a heartbeat, which this dump sends in place of skipped
-        # transactions.
+        # A heartbeat ends the current transaction, because the server sends heartbeats in place of
+        # the transactions that it leaves out of this binlog stream.
         elif header.type in HEARTBEAT_TYPES:
             self._is_own = False
         found.runs.process_event(header, event, is_own=self._is_own)
@@ -164,11 +166,11 @@ def _decode_gtid(event: bytes, header: EventHeader, crc_bytes: int) -> tuple[byt
 
 @contextmanager
 def _write_atomically(log: UnreplicatedLog) -> Iterator[IO[bytes]]:
-    """Open `log.file` for writing, and at the end rename it to the path that `log.file` has by
-    then.
+    """Open the temporary path `log.file` for writing. When the block ends, sync the file and rename
+    it to the final path, which the caller has meanwhile stored in `log.file`.
 
-    The file is synced to disk before the server's copy is deleted. Its mode is 0600 because it
-    contains rows.
+    The sync matters because the server's own binlog is deleted afterwards. The file's mode is 0600
+    because it contains row data.
     """
     part = log.file
     try:

@@ -1,4 +1,6 @@
-"""Attaches a server to the relay, and waits until it replicates."""
+"""Configures a former source or a new server to replicate from the kingbus relay, and waits until
+replication works.
+"""
 
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -38,8 +40,11 @@ needed because temporary refusals have the same error number.
 
 
 class RelayReplicationSetup:
-    """Makes a rejoining server replicate from the relay. See `RejoinOptions` for `user` and
-    `listeners`. All methods block.
+    """Configures a database server to replicate from the relay, as the last step of `kingbus source
+    rejoin`. All methods block.
+
+    `user` is the replication user and password, or None to create a user. `listeners` overrides the
+    addresses at which the server reaches the relay.
     """
 
     def __init__(
@@ -147,8 +152,8 @@ class RelayReplicationSetup:
         return str(link.receive_error) or "the replica is still connecting"
 
     def _point_channel_at_relay(self, server: Server, name: str) -> None:
-        """Point a channel at the relay, creating it if necessary. An existing channel keeps its
-        delay and filters.
+        """Configure the server's replication channel `name` to replicate from a kingbus node,
+        creating the channel if necessary. An existing channel keeps its delay and filters.
         """
         state, sources = look(server), self._relay.sources
         dialect = state.dialect
@@ -200,11 +205,11 @@ class RelayReplicationSetup:
             )
 
     def _set_gtid_position(self, server: Server, state: DatabaseServerFacts) -> None:
-        """Set a MariaDB server's gtid_slave_pos to include the transactions that it wrote as a
-        source.
+        """Set a MariaDB server's gtid_slave_pos to include the transactions that it wrote while it
+        was the source, so that replication resumes after them.
 
-        This is skipped if `keeps_position` is set. Such a server has local transactions that were
-        never the source's, and counting them would make it skip as many of the source's
+        Do nothing if `keeps_position` is set. Such a server has local transactions that the source
+        never had, and counting their sequence numbers would make it skip some of the source's
         transactions.
         """
         if state.dialect.is_mariadb and not self.keeps_position:

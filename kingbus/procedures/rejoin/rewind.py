@@ -1,8 +1,10 @@
-"""Undoes the transactions that only a former source has, and removes their GTIDs from that server.
+"""Implements `kingbus source rejoin --rewind`: reverts the row changes of a former source's
+unreplicated transactions, and removes their GTIDs from that server.
 
-Rows and GTIDs cannot change in one transaction, and the only way to remove a GTID deletes all GTIDs
-first. So the undo transaction also stores the remaining work in a table of its own. Any later
-command that finds that row finishes the work. None of this is written to the binary log.
+Rows and GTIDs cannot change in one transaction, and removing a GTID requires resetting all GTIDs.
+So the transaction that reverts the rows also records the pending GTID reset in the table
+`kingbus_rewind.pending`, from which a later command can finish an interrupted run. None of this is
+written to the binlog.
 """
 
 import sqlite3
@@ -48,8 +50,8 @@ _ROW_REJECTED_ERROR_CODES: Final = (
     | MISSING_PARENT_ERROR_CODES
     | {_HAS_CHILD, _NO_DEFINER, _SIGNAL, *_CHECKS}
 )
-"""The error codes with which a constraint or trigger rejects a row, so that a retry would not
-help.
+"""The MySQL error codes with which a constraint or trigger rejects a row that is being restored on
+a former source. Retrying would not help, so the server needs a fresh copy of the data.
 """
 
 
@@ -81,7 +83,8 @@ def rewind(
             _undo_row_changes(account, mistake, note, report)
         except KingbusError:
             if report.applied is False:
-                # Ignore a failure to drop the bookkeeping schema, because the next run drops it.
+                # Ignore a failure to drop the schema `kingbus_rewind`, which only tracks the
+                # progress of this undo. The next `kingbus source rejoin --rewind` drops it.
                 with suppress(ServerError):
                     server.ask(f"DROP DATABASE {REWIND_SCHEMA_NAME}")
             raise
@@ -101,7 +104,8 @@ def finish_interrupted_rewind(old: OldSource) -> bool:
     Raises InexactRewindError if the server has committed something since the interruption.
     """
     with exclusive_unlogged_session(old) as server:
-        # FOR UPDATE waits for any commit that the interrupted command has already sent.
+        # Read with FOR UPDATE, so that the query waits for any COMMIT of the interrupted `--rewind`
+        # command that the server is still processing.
         read = f"SELECT kept, own FROM {_PENDING_REWIND_TABLE} FOR UPDATE"  # noqa: S608
         has_table = server.rows(f"SHOW TABLES FROM {REWIND_SCHEMA_NAME}")
         if not (has_table and (notes := server.rows(read, seconds=_SLOW_STATEMENT_SECONDS_MAX))):
@@ -113,11 +117,11 @@ def finish_interrupted_rewind(old: OldSource) -> bool:
 
 
 def clear_global_tx_read_only(old: OldSource) -> None:
-    """Undo SET GLOBAL TRANSACTION READ ONLY, which would stop the applier. Call this only after
-    `shut` has made the server read-only.
+    """Revert SET GLOBAL TRANSACTION READ ONLY, which would stop the replication SQL thread. Call
+    this only after read_only has been switched on.
 
-    Existing sessions would stay read-only, even after a promotion, so on MySQL they are killed. On
-    MariaDB they are left, because nothing else keeps them from writing.
+    Existing sessions would stay read-only even after a later promotion, so on MySQL they are
+    killed. On MariaDB they are kept, because nothing else prevents them from writing.
     """
     server = old.server
     dialect = server.dialect()
@@ -164,8 +168,8 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
     and setting its GTID state to `split.kept`. No transaction is lost, because the relay has the
     replicated transactions of that log.
     """
-    # Make the server read-only first, because a commit during the reset would keep its rows but
-    # lose its GTID.
+    # Make the server read-only before resetting its binlog, because a concurrent commit would keep
+    # its rows but lose its GTID.
     dialect = old.force_read_only().dialect
     server, kept = old.server, split.shared_gtids
     variable = "gtid_binlog_state" if dialect.is_mariadb else "gtid_executed"
@@ -179,8 +183,9 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
     old.unlock()
     if not dialect.is_mariadb:
         server.ask("SET GLOBAL super_read_only = OFF")
-    # Clear the stored GTIDs: the server's next commit reuses the first removed GTID, and must not
-    # be mistaken for the removed transaction.
+    # Clear the list of undone GTIDs in the progress table. The server's next commit reuses the
+    # first of those GTIDs, and a resumed `--rewind` must not mistake that commit for an undone
+    # transaction.
     server.ask(f"UPDATE {_PENDING_REWIND_TABLE} SET own = ''")  # noqa: S608
     if dialect.is_mariadb:
         server.ask(f"SET GLOBAL gtid_binlog_state = {quoted(format_gtid_binlog_state(kept))}")
@@ -194,11 +199,12 @@ def _reset_gtids(old: OldSource, split: GtidSplit) -> None:
 
 @contextmanager
 def exclusive_unlogged_session(old: OldSource) -> Iterator[Server]:
-    """Give this session exclusive write access to the server, with binary logging off.
+    """Let only this session write to a former source, with binary logging off, for the duration of
+    the block.
 
-    Lifting `super_read_only` lets all administrators write, and some applications log in as
-    administrators. So the other sessions are killed, and new sessions are read-only. On MariaDB
-    they stay read-only until the server is attached.
+    Switching `super_read_only` off lets all administrators write, and some applications log in as
+    administrators. So all other sessions are killed, and new sessions are made read-only. On
+    MariaDB they stay read-only until the server replicates from the relay.
     """
     state = old.force_read_only()
     server = old.server
@@ -215,8 +221,8 @@ def exclusive_unlogged_session(old: OldSource) -> Iterator[Server]:
     finally:
         old.force_read_only()
         old.unlock()
-        # On MySQL, lift the read-only transaction default, because `super_read_only` blocks writers
-        # again.
+        # On MySQL, revert SET GLOBAL TRANSACTION READ ONLY, which is no longer needed now that
+        # `super_read_only` is on again.
         if not state.dialect.is_mariadb:
             clear_global_tx_read_only(old)
         if state.runs_events:

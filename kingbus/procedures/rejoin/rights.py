@@ -1,4 +1,6 @@
-"""The privileges that a rejoin needs at the former source."""
+"""Lists the MySQL privileges that `kingbus source rejoin` needs to make a former source a
+replica.
+"""
 
 from typing import Final
 

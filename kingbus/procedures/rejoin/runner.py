@@ -1,9 +1,9 @@
-"""Makes a server that has the source's data a read-only replica of the relay. A repeated run
-continues from any point.
+"""Implements `kingbus source rejoin`, which makes a former source, or another server with the
+source's data, a read-only replica of the relay. An interrupted command can be repeated.
 
 The steps are: make the server read-only, undo its unreplicated transactions, switch semi-sync off,
-and attach it. This order confirms no waiting commit, and starts no applier on rows that no other
-server has.
+and start replication. In this order, no commit that waits for semi-sync is confirmed to its client,
+and replication never starts on top of rows that no other server has.
 """
 
 import tempfile
@@ -72,11 +72,13 @@ _REPORTED_TABLES_MAX: Final = 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RejoinOptions:
-    """The settings of a rejoin.
+    """The options of `kingbus source rejoin`, which makes the server at `address` a replica of the
+    relay.
 
-    Without `replica_user`, a user is created at the relay. `listeners` are the addresses at which
-    the server reaches the relay. With `only_unconfirmed`, no commit is undone that may have been
-    confirmed to a client. If `identity` is given, a server with another identity is not changed.
+    If `replica_user` is None, a replication user is created on the relay. `listeners` overrides the
+    addresses at which the server reaches the relay. With `only_unconfirmed`, a commit is not undone
+    if its client may have been told that it succeeded. If `identity` is set, a server with a
+    different UUID is left unchanged.
     """
 
     address: str
@@ -132,8 +134,8 @@ def fence_and_detach_server(
         server, state = old.server, _read_expected_server(old.server, identity)
         roles.check_not_source(member.api.get_binlog_syncer_status(channel=options.channel), state)
         acquire_rejoin_lock(server, waits=True)
-        # Switch semi-sync off first, because an applier that waits for an acknowledgement cannot
-        # be stopped.
+        # Switch semi-sync off before removing the replication channels, because STOP REPLICA hangs
+        # while the SQL thread waits for a semi-sync acknowledgement.
         server.execute_statements(statements.disable_semi_sync_statements(_fence_persistently(old)))
         rewind.clear_global_tx_read_only(old)
         names = [link.name for link in state.links]
@@ -141,8 +143,8 @@ def fence_and_detach_server(
             statements.detach_statements(state.dialect, names), seconds=STOP_REPLICA_SECONDS_MAX
         )
         if not state.dialect.is_mariadb:
-            # Reset replication in any case, because a cloned channel that failed to load is not
-            # listed.
+            # Run RESET REPLICA ALL even if no channel is listed, because a channel that was copied
+            # by CLONE and failed to load does not appear in SHOW REPLICA STATUS.
             server.ask(state.dialect.reset_replica_all_statement)
 
 
@@ -161,8 +163,10 @@ def _read_expected_server(server: Server, identity: str) -> DatabaseServerFacts:
 
 
 def acquire_rejoin_lock(server: Server, *, waits: bool = False) -> None:
-    """Take the rejoin lock at the server, because two commands or guards working there would kill
-    each other's sessions.
+    """Take the MySQL user lock (GET_LOCK) that lets only one kingbus process at a time turn this
+    server into a replica. Two such processes would kill each other's sessions.
+
+    Raises ConcurrentPromotionError if the lock is taken.
     """
     if not server.acquire_named_lock(
         REJOIN_LOCK_NAME, seconds=LOCK_WAIT_SECONDS_MAX if waits else 0
@@ -193,8 +197,8 @@ def _stop_mariadb_scheduled_events(server: Server, before: DatabaseServerFacts) 
 
 
 def rebuild_error(options: RejoinOptions, dialect: Dialect, reason: str) -> RebuildError:
-    """Build the error which says that the server needs a new copy of the data, with the command for
-    that as its hint.
+    """Build the error that tells the operator that the server cannot become a replica without a
+    fresh copy of the data. Its hint is the `kingbus instance seed` command to run.
     """
     why = f"{options.address} has to be rebuilt: {reason}"
     command = format_instance_seed_command(options.address, options.account.user)
@@ -217,8 +221,8 @@ def configuration_notes(state: DatabaseServerFacts) -> list[str]:
 
 
 class Rejoin:
-    """One run of `kingbus source rejoin`. All methods block. `report` receives a line for each
-    step.
+    """Runs `kingbus source rejoin`, which makes a former source a read-only replica of the relay.
+    All methods block, and the callback `report` receives a progress line for each step.
     """
 
     def __init__(
@@ -255,10 +259,10 @@ class Rejoin:
     def run(self, *, judge_copy: Callable[[Server], str] = lambda _: "") -> None:
         """Make the server a read-only replica of the relay.
 
-        `judge_copy` says why a seeded server is suspect, or returns "". It is called once the
-        server replicates, and before it is recorded as a replica that guards may promote.
-
-        Raises KingbusErrors, among them OwnTransactionsError and RebuildError.
+        For a freshly copied server, the callback `judge_copy` returns why its data may differ from
+        the source's, or "". It is called once replication works, and before the cluster records the
+        server as a replica that a failover may promote. Raises KingbusError, including
+        OwnTransactionsError and RebuildError.
         """
         options, api = self._options, self._member.api
         entry = roles.fetch_instance_by_address(self._member, options.channel, self._address)
@@ -278,7 +282,8 @@ class Rejoin:
                     self._member, options.channel, options.account, self._server, state
                 )
             try:
-                # Check before making the server read-only, which would abort a running import.
+                # Check for an unfinished data import before making the server read-only, because
+                # read_only would abort the import.
                 self._check_copy_is_complete(entry, state)
                 self._fence_and_remove_extra_gtids(state)
                 self._attach_server_to_relay(entry, state)
@@ -330,8 +335,9 @@ class Rejoin:
         if self._options.may_promote is not None:
             edit["may_promote"] = self._options.may_promote
         if not self._options.adds:
-            # Update the record only if the role is unchanged, because `kingbus instance seed` may
-            # have begun meanwhile.
+            # Update the cluster's record of this server only if the recorded role is still the
+            # same, because `kingbus instance seed` may have begun to overwrite the server
+            # meanwhile.
             edit["if_role"] = entry.role
         self._update_instance_record(edit)
 
@@ -346,7 +352,10 @@ class Rejoin:
                 raise
 
     def _fence_and_remove_extra_gtids(self, before: DatabaseServerFacts) -> None:
-        """Make the server read-only, and rewind or refuse any transactions that only it has."""
+        """Make the server read-only, and deal with transactions that no other server has: undo them
+        if `--rewind` was given, and otherwise raise OwnTransactionsError unless the server is
+        allowed to keep them.
+        """
         if not (self._options.undo_unreplicated or self._keeps_own):
             self._refuse_own_transactions(before)
         state = _fence_persistently(self._old)
@@ -422,8 +431,8 @@ class Rejoin:
 
     def _find_unreplicated_gtids(self, state: DatabaseServerFacts) -> GtidSplit:
         split = self._comparison.split_shared_and_unreplicated(self._server, state)
-        # Skip the history check for a fresh copy, because the relay may still remember the server's
-        # history from before the copy.
+        # Do not compare a freshly copied server's transactions with the relay's, because the relay
+        # may still remember the diverged history that this server had before the copy.
         if not self._options.has_fresh_copy:
             self._comparison.check_history(self._server, state, split)
         return split
@@ -469,7 +478,8 @@ class Rejoin:
 
     def _report_unreplicated_changes(self, log: UnreplicatedLog, split: GtidSplit) -> None:
         self._report(f"only {self._address} has {abbreviate_gtid_set(split.unreplicated_gtids)}")
-        # Give the counts as lower bounds if reading stopped at a transaction that cannot be undone.
+        # Report the transaction counts as "at least N" if parsing stopped early at a transaction
+        # that cannot be undone.
         least = "at least " if log.why_not_undoable else ""
         for table, use in list(log.changes_to_undo.uses.items())[:_REPORTED_TABLES_MAX]:
             count = least + format_count_with_noun(len(use.gtids), "transaction")
@@ -521,7 +531,8 @@ class Rejoin:
             "gtids": escape_and_truncate(str(split.unreplicated_gtids), 300),
             "file": escape_and_truncate(str(Path(log.file).absolute()), 300),
         }
-        # Ignore errors, because a node of version 0.4.0 lacks this API route.
+        # Ignore a failure to add this undo to the cluster's event journal, because kingbus 0.4.0
+        # nodes lack the admin API route for that.
         with suppress(AdminApiError):
             self._member.api.put_binlog_syncer_rewound(
                 body, channel=self._options.channel, seconds=JOURNAL_REQUEST_SECONDS_MAX

@@ -22,7 +22,9 @@ class GtidSplit:
 
 
 def split_mysql_gtids(executed: GtidSet, had: GtidSet) -> GtidSplit:
-    """Split a MySQL server's GTID set. `had` are the GTIDs that the relay and the source have."""
+    """Split a former MySQL source's `executed` GTID set into the GTIDs that the relay or the
+    current source also has (`had`), and the GTIDs that were never replicated.
+    """
     return GtidSplit(
         shared_gtids=executed.intersect(had), unreplicated_gtids=executed.subtract(had)
     )
@@ -31,10 +33,12 @@ def split_mysql_gtids(executed: GtidSet, had: GtidSet) -> GtidSplit:
 def split_mariadb_gtids(
     state: GtidSet, had: GtidSet, *, purged: GtidSet, server_id: int
 ) -> GtidSplit:
-    """Split a MariaDB server's GTIDs. `had` are the GTIDs that the relay and the source have.
+    """Split a former MariaDB source's GTIDs into those that the relay or the current source also
+    has (`had`), and those that were never replicated.
 
-    `state` has the last sequence number of each server id, and all server ids of a domain share one
-    sequence. For numbers after `purged`, the relay knows which server wrote each.
+    `state` holds the last sequence number of each server_id, and all server_ids of a domain share
+    one sequence. The relay knows which server wrote a sequence number only for numbers after
+    `purged`.
     """
     ends = {key: last for key, _, _, last in had.runs()}
     kept, own = GtidSet(), GtidSet()
@@ -71,7 +75,8 @@ def has_no_writes_since_rewind(split: GtidSplit, logged: GtidSet, *, is_mariadb:
     or be empty because the binary log was already reset.
     """
     whole = split.shared_gtids.union(split.unreplicated_gtids)
-    # On MariaDB, accept a subset of the domains, because some may appear only in gtid_slave_pos.
+    # On MariaDB, the binlog state may lack some replication domains, because a domain can appear
+    # only in gtid_slave_pos. So compare only the domains in `logged`.
     if is_mariadb:
         return (
             MariadbGtidPosition.from_gtid_set(logged).last.items()

@@ -1,12 +1,8 @@
-"""`kingbus instance seed`: replaces a server's data with a copy of another's.
+"""Implements `kingbus instance seed`, which replaces a database server's data with a copy from
+another server (the donor).
 
-| module | contains |
-|---|---|
-| `donors` | chooses the server to copy from |
-| `comparison` | finds tables of the source that the donor or the copy lacks |
-| `prerequisites`, `rehearsal` | find the obstacles to a clone before anything is erased |
-| `copy_command` | checks and runs the command of `--with` |
-| `clone` | copies with MySQL's clone plugin |
-| `rights` | the privileges that it needs |
-| `runner` | the order of the steps |
+`runner` orders the steps, and `donors` chooses the donor. `prerequisites` and `rehearsal` check
+that CLONE will work before anything is erased. `clone` copies with MySQL's clone plugin, and
+`copy_command` with the shell command of `--with`. `comparison` finds the source's tables that a
+copy lacks, and `rights` lists the required privileges.
 """

@@ -55,7 +55,8 @@ def install_clone_plugins(
                 server, f"INSTALL PLUGIN {quote_sql_identifier(name)} SONAME {quoted(wanted[name])}"
             )
         except ServerRefusedError:
-            # Fail only for the clone plugin, because CLONE itself reports any other missing plugin.
+            # Ignore a plugin that cannot be installed, unless it is the clone plugin. If another
+            # missing plugin matters, the CLONE statement reports it.
             if name in _CLONE_PLUGIN_LIBRARY:
                 raise
         else:
@@ -70,21 +71,25 @@ def uninstall(server: Server, name: str, report: Callable[[str], None]) -> None:
 
 
 def _run_plugin_statement(server: Server, change: str) -> None:
-    """Run a statement that writes to `mysql.plugin`, which `super_read_only` would prevent."""
+    """Run INSTALL PLUGIN or UNINSTALL PLUGIN, switching `super_read_only` off meanwhile because it
+    would block the write to `mysql.plugin`.
+    """
     was_sealed = server.rows("SELECT @@GLOBAL.super_read_only")[0][0]
     try:
         if was_sealed:
             server.ask("SET GLOBAL super_read_only = OFF")
         server.ask(change)
     finally:
-        # Copy the value of read_only instead of setting ON, because the server may have been
-        # promoted meanwhile.
+        # Restore super_read_only from read_only instead of setting it to ON, because the server may
+        # have been promoted to source meanwhile and must then stay writable.
         if was_sealed:
             server.ask("SET GLOBAL super_read_only = @@GLOBAL.read_only")
 
 
 def build_clone_statement(donor: str, account: OperatorAccount) -> str:
-    """Build the statement that clones a donor. It contains the password."""
+    """Build the CLONE INSTANCE statement that copies the server at the address `donor`. The
+    statement contains the account's password in plain text.
+    """
     at = Address.parse(donor)
     return (
         f"CLONE INSTANCE FROM {quoted(account.user)}@{quoted(at.host)}:{at.port}"
@@ -111,7 +116,8 @@ def clone_from_donor(
                 pause = min(2 * pause, PROGRESS_INTERVAL_SECONDS_MAX)
                 with suppress(ServerError):
                     report(_describe_clone_progress(watcher, before))
-            # Ignore a failure of the last progress report, because the server may be shutting down.
+            # Ignore a failure of the last progress query, because MySQL restarts as soon as CLONE
+            # has finished.
             with suppress(ServerError):
                 report(_describe_clone_progress(watcher, before))
             cloning.result()

@@ -1,4 +1,6 @@
-"""Compares the tables of a donor or a copy with the source's, as `instance add` does."""
+"""For `kingbus instance seed`, finds the source's tables that are missing or empty on the server to
+copy from, or on the finished copy.
+"""
 
 from collections.abc import Callable
 from contextlib import closing

@@ -1,9 +1,9 @@
-"""Checks and runs the shell command of `--with`.
+"""Checks and runs the shell command with which `kingbus instance seed --with COMMAND` copies data
+to a server.
 
-An ordinary command expects a server whose GTIDs have been deleted, and copies whenever it is run.
-So beforehand only its syntax and the existence of its program can be checked. A script with
-`SEED_CHECK_MARKER_LINE` among its first lines is also run once before anything is changed, with
-`SEED_CHECK=1`.
+An ordinary command starts copying as soon as it runs, so only its syntax and the existence of its
+program can be checked in advance. A script that has `SEED_CHECK_MARKER_LINE` among its first lines
+supports a dry run, and is run with `SEED_CHECK=1` before anything is changed.
 """
 
 import os
@@ -48,8 +48,10 @@ class ShellCommandProgram:
 
 
 def find_first_program(command: str) -> ShellCommandProgram | None:
-    """Find the first program of a shell command, skipping variable assignments, `env` and a shell.
-    Return None if only running the command could tell.
+    """Find the program that a shell command runs first, skipping variable assignments, `env`, and a
+    leading `sh` or `bash`.
+
+    Return None if the program cannot be determined without running the command.
     """
     try:
         words = [os.path.expandvars(word) for word in shlex.split(command)]
@@ -66,7 +68,8 @@ def find_first_program(command: str) -> ShellCommandProgram | None:
             search_path = word.removeprefix("PATH=")
     is_shell_argument = len(words) > 1 and words[0] in {"sh", "bash"} and words[1][:1] != "-"
     name = os.path.expanduser(words[is_shell_argument]) if words else ""  # noqa: PTH111
-    # Give up if the name is not a plain word, or if the command defines a shell function.
+    # Return None if the program's name contains shell syntax, or if the command defines a shell
+    # function, because the program cannot then be looked up in PATH.
     if not _PLAIN_PROGRAM_NAME_PATTERN.fullmatch(name) or re.match(r"\s*\w+\s*\(", command):
         return None
     return ShellCommandProgram(
@@ -75,10 +78,11 @@ def find_first_program(command: str) -> ShellCommandProgram | None:
 
 
 def supports_seed_check(command: str) -> bool:
-    """Return whether the command is a single script that contains `SEED_CHECK_MARKER_LINE`.
+    """Return whether the copy command supports a dry run with `SEED_CHECK=1`: it must be a single
+    script that contains `SEED_CHECK_MARKER_LINE`.
 
-    If other programs surround the script, `SEED_CHECK` might not reach it, or those programs might
-    start copying.
+    In a compound command, the variable might not reach the script, or another program might start
+    copying.
     """
     program = None if _SHELL_OPERATOR_PATTERN.search(command) else find_first_program(command)
     if program is not None and (file := program.file()):
@@ -88,8 +92,8 @@ def supports_seed_check(command: str) -> bool:
 
 
 def check_command_can_start(command: str) -> None:
-    """Raise KingbusError if the shell could not even start the command. No part of the command is
-    run.
+    """Raise KingbusError if the copy command given with `--with` has a shell syntax error, or if
+    its program does not exist. The command is not run.
     """
     if (parsed := _run_shell("-n", "-c", command)).returncode:
         why = escape_and_truncate(parsed.stderr.strip(), 300)
@@ -125,8 +129,8 @@ def build_command_environment(
 
 
 def run_script_preflight_checks(command: str, environment: Mapping[str, str]) -> None:
-    """Run the script with `SEED_CHECK=1` if it supports that. Raises KingbusError if its checks
-    fail.
+    """Run the operator's copy script in its dry-run mode (`SEED_CHECK=1`), if it has one, before
+    any data is erased. Raises KingbusError if the script exits with an error.
     """
     if supports_seed_check(command) and (code := run(command, {**environment, "SEED_CHECK": "1"})):
         raise KingbusError(

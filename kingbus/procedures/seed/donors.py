@@ -1,8 +1,8 @@
-"""Chooses the server to copy from, preferring a replica that could be promoted, which spares the
-source.
+"""Chooses the server (the donor) from which `kingbus instance seed` copies data. A healthy replica
+is preferred, to keep the load off the source.
 
-A copy has every fault of its donor's data, so only an operator may choose a donor whose data may be
-wrong.
+A copy inherits any errors in the donor's data, so a replica whose data may be wrong is used only if
+the operator names it.
 """
 
 from collections.abc import Callable
@@ -48,7 +48,9 @@ operator may still name such a server with `--from`.
 """
 _COMPARISON_SECONDS_MAX: Final = 120.0
 _STALL_SECONDS_MAX: Final = 15.0
-"""How long the relay may receive nothing while it lacks transactions of the source."""
+"""Before copying from the source, `kingbus instance seed` waits for the relay to catch up. It gives
+up if the relay receives nothing for this many seconds.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +118,8 @@ class DonorChooser:
                     f"{entry.address} is another server now than the cluster recorded; its UUID "
                     f"is {facts.uuid}"
                 )
-            # `--from` may name a recorded server by another address, such as its IPv4 address.
+            # Recognize the source by its server identity too, because `--from` may name it by a
+            # different address than the cluster has recorded.
             is_the_source = entry.role == ROLE_SOURCE or is_source(self._status, facts)
             suspect = sightings.report_server_start(self._member, self._channel, server, facts)
             suspect = suspect or entry.suspect
@@ -133,7 +136,9 @@ class DonorChooser:
         return Donor(facts, suspect)
 
     def _check_tables(self, donor: Server, report: Callable[[str], None]) -> None:
-        """Refuse a donor that lacks tables of the source, before the target's data is erased."""
+        """Raise KingbusError if tables of the source are missing or empty on the server to copy
+        from (`donor`). This check runs before any data is erased.
+        """
         # Skip the comparison if a server cannot be queried, because a copy must be possible while
         # the source is down. The finished copy is compared with the source again later.
         with suppress(ServerError):
@@ -149,13 +154,16 @@ class DonorChooser:
     def _check_transactions(
         self, facts: DatabaseServerFacts, report: Callable[[str], None], *, is_the_source: bool
     ) -> None:
-        """Refuse a donor if a copy of it could not continue replicating from the relay."""
+        """Raise KingbusError if the server to copy from lacks transactions that its copy could
+        never get from the relay, for example because the relay has purged them.
+        """
         relayed = GtidSet.parse(self._status["executed_gtid_set"])
         if is_the_source:
             needed = select_gtids_written_by(facts.uuid, relayed)
         else:
-            # Require the donor to have the target's own transactions, because a replica skips
-            # events with its own server id.
+            # The server to copy from must have every transaction that the server being overwritten
+            # once wrote as a source. The copy could not replicate them, because a replica skips
+            # events with its own server_id.
             needed = select_gtids_written_by(self._target.identity, relayed)
             if facts.missing_gtids(GtidSet.parse(self._status["purged_gtid_set"])):
                 raise KingbusError(f"{facts.address} lacks transactions that the relay has purged")

@@ -17,9 +17,13 @@ from kingbus.servers.server import Server
 from kingbus.texts import escape_and_truncate
 
 _CROSS_PATCH_CLONE_VERSION: Final = (8, 0, 37)
-"""From this version on, the releases of one series can clone each other."""
+"""From this MySQL version on, CLONE works between different patch releases of one series, such as
+8.0.37 and 8.0.40.
+"""
 _CLONABLE_ENGINES: Final = frozenset(("InnoDB", "", "BLACKHOLE", "FEDERATED"))
-"""The engines that lose no rows in a clone. Tables of other engines would arrive empty."""
+"""The storage engines whose tables lose no rows in a MySQL CLONE. Tables of other engines, such as
+MyISAM, would arrive empty.
+"""
 _DATADIR_LAYOUT_VARIABLES: Final = (
     "innodb_page_size",
     "innodb_data_file_path",
@@ -62,8 +66,8 @@ _QUERY_SECONDS_MAX: Final = 120.0
 def check_clone_prerequisites(
     server: Server, target: DatabaseServerFacts, donor: Server, facts: DatabaseServerFacts
 ) -> None:
-    """Raise KingbusError unless a clone of the donor would be complete, would start, and would
-    accept this command's login.
+    """Raise KingbusError if cloning `donor` into `server` would leave tables empty, produce a
+    server that cannot start, or replace the MySQL account with which this command logs in.
     """
     low, high = sorted((target.dialect.version, facts.dialect.version))
     if low != high and (low[:2] != high[:2] or low < _CROSS_PATCH_CLONE_VERSION):
@@ -116,9 +120,10 @@ def _check_datadir_settings_match(server: Server, donor: Server) -> None:
 
 
 def _check_external_files(server: Server, donor: Server) -> None:
-    """Refuse tablespaces outside the data directory that the copy would not find at its start.
+    """Raise KingbusError if `donor` has a tablespace file outside its data directory, in a place
+    where `server` would not look for it at startup.
 
-    CLONE writes such a file to the path that it has at the donor.
+    CLONE writes such a file to the same absolute path as on the donor.
     """
     values = server.variables(_DATA_DIRECTORY_VARIABLES).values()
     known = [each for value in values for each in value.split(";") if each.startswith("/")]

@@ -24,10 +24,11 @@ _TRIAL_CLONE_SECONDS_MAX: Final = 60.0
 
 
 class CloneDryRun:
-    """Makes trial clones into one server, which copy nothing. All methods block.
+    """Tests whether MySQL's CLONE into one server would work, without copying or erasing anything.
+    All methods block.
 
-    A trial installs plugins at the server. If the context ends with an error, those plugins are
-    removed again.
+    A test may install plugins on the server. If the `with` block ends with an error, those plugins
+    are uninstalled again.
     """
 
     def __init__(
@@ -51,7 +52,9 @@ class CloneDryRun:
                 self._report(f"note: the plugin {name} stays installed: {failure}")
 
     def run(self, donor: Server) -> None:
-        """Raise KingbusError if the server could not begin to clone this donor."""
+        """Test CLONE from the server `donor` without copying data, installing the required plugins
+        first. Raises KingbusError if a real clone would fail at its start.
+        """
         server, report = self._server, self._report
         self._installed += clone.install_clone_plugins(server, report)
         # Install the clone plugin at the donor. It is never removed there, since another recipient
@@ -59,8 +62,9 @@ class CloneDryRun:
         clone.install_clone_plugins(donor, report)
         refusal = self._attempt_trial_clone(donor)
         if refusal and refusal.code == _MISSING_PLUGIN_ERROR_CODE:
-            # Install the donor's plugins and retry. Early MySQL releases need them installed, while
-            # later ones need only their files.
+            # CLONE reported a missing plugin, so install the donor's plugins and retry. Early MySQL
+            # releases require the same plugins to be installed, whereas later releases need only
+            # their library files.
             self._installed += clone.install_clone_plugins(server, report, like=donor)
             refusal = self._attempt_trial_clone(donor)
         if refusal:
@@ -75,7 +79,8 @@ class CloneDryRun:
         its start, or None.
         """
         server = self._server
-        # The comment tells `clone.is_running` that this clone replaces nothing.
+        # Begin the statement with an SQL comment, so that `is_clone_running`, which looks for
+        # "CLONE INSTANCE" in the process list, does not take this test for a real clone.
         statement = f"/* rehearsal */ {clone.build_clone_statement(donor.address, self._account)}"
         statement += f" DATA DIRECTORY = {quoted(_IMPOSSIBLE_DIRECTORY)}"
         if prerequisites.has_encrypted_data(donor):

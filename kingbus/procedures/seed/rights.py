@@ -1,6 +1,8 @@
-"""The privileges that seeding needs in addition to those of a rejoin.
+"""Lists the MySQL privileges that `kingbus instance seed` needs to copy a server, beyond those for
+making it a replica.
 
-The copy gets the donor's accounts, so the privileges are needed at both servers.
+The copy inherits the accounts of the server that it is copied from, so the privileges are needed on
+both servers.
 """
 
 from typing import Final
@@ -21,8 +23,9 @@ CLONE_PRIVILEGES: Final[PrivilegeNeeds] = (
 XA_ROLLBACK_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="roll back prepared XA transactions", mysql=("XA_RECOVER_ADMIN",)),
 )
-"""The privilege needed to roll back prepared XA transactions. It is not checked beforehand; without
-it, such transactions block the copy.
+"""The privilege needed to roll back prepared XA transactions on the server that `kingbus instance
+seed` overwrites. It is not checked in advance; without it, the locks of such transactions block the
+copy.
 """
 BACKUP_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="run conf/seed-mariadb.sh", mariadb=("BINLOG MONITOR", "LOCK TABLES")),

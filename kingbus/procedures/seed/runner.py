@@ -1,10 +1,10 @@
-"""Replaces a server's data with a copy of a donor's. A repeated run continues from any point.
+"""Implements `kingbus instance seed`, which replaces a server's data with a copy from another
+server (the donor). An interrupted command can be repeated.
 
-All checks come before `_prepare_target_for_copy`, so a refusal leaves the server and its record
-unchanged. The server has the role `seeding` from before its data is touched until it is attached.
-That role keeps guards and promotions away, and lets a repeated run erase what an interrupted run
-has left. The server's GTIDs are deleted first, so GTIDs after a restart prove that a clone has
-completed.
+All checks come before `_prepare_target_for_copy`, so a refusal changes nothing. From then until the
+server replicates, the cluster records its role as `seeding`, which excludes it from failovers and
+lets a repeated command erase a partial copy. The server's GTIDs are deleted before the copy, so
+having GTIDs after a restart proves that CLONE completed.
 """
 
 import time
@@ -43,7 +43,9 @@ from kingbus.texts import (
 SEED_LOCK_NAME: Final = "kingbus_seed"
 SERVER_START_SECONDS_MAX: Final = 900.0
 POST_CLONE_SHUTDOWN_SECONDS: Final = 3.0
-"""How long a server may still answer after its clone has ended, before it shuts down."""
+"""How many seconds a MySQL server may keep answering after CLONE has finished, before it shuts down
+to restart with the copied data.
+"""
 _RETRY_HINT: Final = "fix the cause, and run the command again"
 
 
@@ -65,11 +67,12 @@ class SeedOptions:
 
 
 class ServerSeeder:
-    """One run of `kingbus instance seed`, which leaves the server ready to be attached. All methods
-    block.
+    """Copies another server's data to the server named in `kingbus instance seed`, leaving it ready
+    to become a replica. All methods block.
 
-    `isolate` takes the server's identity, makes the server read-only, and removes its semi-sync and
-    channels. `prove_relay` raises KingbusError unless the running server can log in at the relay.
+    The callback `isolate`, given the server's UUID, makes the server read-only, switches its
+    semi-sync off and removes its replication channels. The callback `prove_relay` raises
+    KingbusError unless the server can log in to the relay.
     """
 
     def __init__(
@@ -199,8 +202,8 @@ class ServerSeeder:
     def _has_finished_earlier_clone(
         self, entry: DatabaseInstance, facts: DatabaseServerFacts
     ) -> bool:
-        """Return whether an interrupted run has left a complete copy that can continue replicating
-        from the relay.
+        """Return whether an interrupted `kingbus instance seed` already completed its CLONE, and
+        the copy is recent enough to replicate from the relay, so that it need not be cloned again.
         """
         is_restarted = _is_resuming_earlier_seed(entry, facts) and entry.started not in {
             0,
@@ -220,8 +223,8 @@ class ServerSeeder:
         try:
             facts = look(self._server)
         except ServerLostError:
-            # Accept an unreachable server if an earlier copy was interrupted, which may keep the
-            # server from starting.
+            # Continue although the server to overwrite is down, if an earlier `kingbus instance
+            # seed` was interrupted. Its partial copy may keep mysqld from starting.
             if entry.role != ROLE_SEEDING:
                 raise
         else:
@@ -253,8 +256,8 @@ class ServerSeeder:
     def _check_copy(
         self, facts: DatabaseServerFacts, donor: DatabaseServerFacts, tables: Mapping[Table, str]
     ) -> None:
-        """Refuse a copy that lacks the donor's GTIDs, or any of the `tables` that the donor had
-        before the copy.
+        """Raise KingbusError if the finished copy lacks any GTIDs or `tables` that the original
+        server (`donor`) had before the copy began.
         """
         lacks = str(facts.missing_gtids(donor.executed))
         if missing := tables.keys() - list_user_tables(self._server).keys():
@@ -272,8 +275,9 @@ class ServerSeeder:
     def _check_target_may_be_erased(
         self, entry: DatabaseInstance, facts: DatabaseServerFacts
     ) -> None:
-        """Refuse a server whose data must not be erased, or that could not become a replica. This
-        method changes no data.
+        """Raise KingbusError if `kingbus instance seed` must not overwrite this server, for example
+        because it is the source, has tables but `--erase` was not given, or could not become a
+        replica. No data is changed.
         """
         options, server = self._options, self._server
         status = self._member.api.get_binlog_syncer_status(channel=options.channel)
@@ -310,8 +314,8 @@ class ServerSeeder:
         if facts.backup_lock:
             hint = "wait until the backup has ended"
             raise KingbusError(f"{self._address} is locked by {facts.backup_lock}", hint=hint)
-        # Skip these checks when resuming an interrupted seed, because any clone or channel then
-        # comes from that seed.
+        # Do not check for a running CLONE or for replication channels when resuming an interrupted
+        # `kingbus instance seed`, because that earlier command caused them.
         if entry.role != ROLE_SEEDING:
             if clone.is_clone_running(server):
                 hint = "wait until it has ended"
@@ -344,8 +348,8 @@ class ServerSeeder:
                 )
 
     def _check_donor_privileges(self, donor: Server, _: DatabaseServerFacts) -> None:
-        """Check that the login has the privileges at the donor that it will need at the copy, which
-        gets the donor's accounts.
+        """Check that the operator's MySQL user has, on the server to copy from, the privileges that
+        it will need on the copy. The copy inherits that server's accounts.
         """
         donor.require_privileges(
             self._options.replication_privileges + rights.REQUIRED_SEED_PRIVILEGES
@@ -371,8 +375,8 @@ class ServerSeeder:
         identity: str,
         check: Callable[[Server, DatabaseServerFacts], None],
     ) -> DatabaseServerFacts:
-        """Choose the server to copy from, and remember whether its rows may be wrong, because the
-        copy inherits that mark.
+        """Choose the server to copy from, and return its state. If the cluster suspects that this
+        server has lost rows, remember the reason, so that the copy is marked as suspect too.
         """
         options = self._options
         target = replace(entry, identity=identity, may_promote=self._may_promote(entry))
@@ -398,8 +402,9 @@ class ServerSeeder:
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
         roles.check_not_source(status, facts)
         relay = self._fetch_relay_addresses()
-        # After an interrupted seed, the server's channels may be copies of the donor's, so ignore
-        # them.
+        # Take the TLS settings from the server's replication channel to the relay, unless an
+        # interrupted `kingbus instance seed` may have left it with channels copied from another
+        # server.
         links = () if entry.role == ROLE_SEEDING else facts.links
         tls = next((link.tls for link in links if link.address in relay), None)
         self._member.api.put_instances(
@@ -428,8 +433,9 @@ class ServerSeeder:
             self._server.ask("SET GLOBAL gtid_slave_pos = ''")
 
     def _wait_until_server_is_up(self, *, ended: int = 0) -> DatabaseServerFacts:
-        """Wait until the server answers and no clone is running. If `ended` is a start time, also
-        wait until the server has restarted since.
+        """Wait until the server being overwritten accepts connections and runs no CLONE, and return
+        its state. If `ended` is nonzero, also wait until the server's start time differs from
+        `ended`, which shows that it has restarted.
         """
         loop = PollingLoop(
             self._member, SERVER_START_SECONDS_MAX, self._report, pause=0.3, quiet=2.0
@@ -464,7 +470,8 @@ def _is_resuming_earlier_seed(entry: DatabaseInstance, facts: DatabaseServerFact
 
 def _prepared_xa_ids(server: Server) -> list[str]:
     """List the ids of the prepared XA transactions, formatted for use in SQL."""
-    # Ignore a refusal, because the user may lack XA_RECOVER_ADMIN.
+    # Return no XA transactions if the server refuses XA RECOVER, because the MySQL user may lack
+    # XA_RECOVER_ADMIN.
     with suppress(ServerRefusedError):
         if server.dialect().is_mariadb:
             return [str(row["data"]) for row in server.ask("XA RECOVER FORMAT = 'SQL'")]

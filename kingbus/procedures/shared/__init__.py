@@ -1,14 +1,12 @@
-"""The steps that several procedures take at servers and at the relay.
+"""Building blocks that failover, `kingbus source rejoin` and related commands share for working
+with database servers and the relay.
 
-| module | contains |
-|---|---|
-| `observations`, `sets` | what is observed of the relay and an old source; GTID arithmetic; pure |
-| `statements`, `rights` | the SQL of the steps, and the privileges that they need; pure |
-| `old_source`, `plugin`, `events` | fencing, installing semi-sync, moving scheduled events |
-| `channels`, `upstreams` | which of a server's channels bring the source's transactions |
-| `catching_up` | waiting for a replica's applier |
-| `sightings` | telling the relay of a server's restarts and filters |
-| `read_only`, `exit_notice` | whose read-only a source has; how the emergency exit warns guards |
-| `relay_users` | the names of the users that commands create at the relay; pure |
-| `relay`, `next_source`, `record` | requests to the relay, and a promotion's record there |
+`observations`, `sets`, `statements` and `rights` define observed state, GTID arithmetic, SQL and
+privileges. `old_source` makes a server read-only, `plugin` installs semi-sync, `events` moves
+scheduled events, and `catching_up` waits for a replica. `channels` and `upstreams` find the
+replication channels that deliver the source's transactions.
+
+`read_only` decides whether a read-only source may be made writable, and `exit_notice` warns the
+failover guards before semi-sync is switched off. `relay`, `next_source`, `record` and `sightings`
+send admin API requests, and `relay_users` names the replication users created on the relay.
 """

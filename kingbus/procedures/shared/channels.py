@@ -41,12 +41,12 @@ class Origin(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceLineage:
-    """The data needed to recognize the transactions of the relay's source, and the servers that
-    deliver them.
+    """The GTIDs, addresses and server UUIDs by which kingbus recognizes that a replication channel
+    delivers the transactions of the relay's source.
 
     `source_gtids` are the GTIDs of the relay and its source. `relay`, `source_identifiers` and
-    `former_source_identifiers` each contain addresses and server identities. `source_host_and_port`
-    is the host name and port that the source reports, or "" if the source could not be queried.
+    `former_source_identifiers` hold the addresses and UUIDs of the relay, the current source and
+    earlier sources. `source_host_and_port` is the source's @@hostname and @@port, or "" if unknown.
     """
 
     source_gtids: GtidSet
@@ -78,10 +78,11 @@ class Upstream:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Channel:
-    """A replication channel, with the evidence about where its transactions come from.
+    """One replication channel of a database server, with the evidence for deciding whether it
+    delivers the transactions of the relay's source.
 
-    `received_gtids` are GTIDs from the channel's relay log. `upstreams` are the servers between the
-    channel and the source, nearest first, as far as they could be queried.
+    `received_gtids` are GTIDs from the channel's relay log. `upstreams` is the chain of servers
+    from which the channel replicates, nearest first, as far as they could be queried.
     """
 
     link: ReplicaStatus
@@ -114,17 +115,22 @@ class Channel:
 
 
 def identify_connected_server(link: ReplicaStatus, *, is_mariadb: bool) -> str:
-    """Return the identity of the server that a channel has last connected to; "" if unknown."""
+    """Return the UUID of the server to which a replication channel last connected (on MariaDB, an
+    identifier derived from its server_id), or "" if unknown.
+    """
     if is_mariadb:
-        # Trust the server id only if it is current. A CHANGE MASTER to another address clears the
-        # binlog file name, but keeps the old id.
+        # Trust Master_Server_Id only if the channel is connected or shows a binlog file name.
+        # CHANGE MASTER to another address clears the file name, but keeps the previous server's ID.
         is_current = link.receives == "Yes" or bool(link.read_until[0])
         return derive_server_identity("", link.source_id) if link.source_id and is_current else ""
     return link.source_uuid
 
 
 def origin_of(channel: Channel, history: SourceLineage, *, is_mariadb: bool) -> Origin:
-    """Decide where a channel's transactions come from, using the strongest available evidence."""
+    """Decide whether a replication channel gets its transactions from the relay, from the relay's
+    source, from an intermediate server, or from an unrelated server. The evidence is the upstream
+    server's UUID or address, and the GTIDs received.
+    """
     link, upstream = channel.link, next(iter(channel.upstreams), None)
     peer = (
         upstream.facts.uuid if upstream else identify_connected_server(link, is_mariadb=is_mariadb)
@@ -149,8 +155,9 @@ def origin_of(channel: Channel, history: SourceLineage, *, is_mariadb: bool) -> 
     if name in history.former_source_identifiers:
         return Origin.INDIRECT
     if upstream and not upstream.facts.links and history.has_other_writers(upstream.gtids):
-        # Treat the upstream server as unrelated, because it is a copy of the source that has become
-        # an independent primary.
+        # The upstream server shares GTIDs with the source, but replicates from nobody and has other
+        # transactions too. Treat it as unrelated: it is a copy of the source that has become an
+        # independent primary.
         return Origin.OTHER
     if gtids:
         return Origin.INDIRECT
@@ -158,11 +165,12 @@ def origin_of(channel: Channel, history: SourceLineage, *, is_mariadb: bool) -> 
 
 
 def must_sole_channel_be_from_source(channels: Sequence[Channel], foreign: GtidSet) -> bool:
-    """Return whether a server's only channel must have delivered the source's transactions.
+    """Return whether a server's only replication channel, whose origin is otherwise unknown, must
+    have delivered the transactions of the relay's source.
 
-    This is the case if the channel has applied something, and the server has no `foreign`
-    transactions from any other server. The rule classifies a replica that has restarted since its
-    upstream server was lost.
+    That is so if the channel has applied something, and the server has no GTIDs from unrelated
+    servers (`foreign`). This case arises when a replica has restarted after its upstream server
+    went down.
     """
     if len(channels) != 1 or channels[0].origin is not Origin.UNKNOWN:
         return False
@@ -172,11 +180,11 @@ def must_sole_channel_be_from_source(channels: Sequence[Channel], foreign: GtidS
 def choose_channel_for_source(
     facts: DatabaseServerFacts, channels: Sequence[Channel]
 ) -> Channel | None:
-    """Choose the channel that should deliver the source's transactions, or return None if a new
-    channel is needed.
+    """Choose which of a server's replication channels should deliver the source's transactions, or
+    return None if a new channel must be created.
 
-    Raises KingbusError if a channel of unknown origin might deliver the same transactions as the
-    new channel.
+    Raises KingbusError if a channel of unknown origin might deliver those transactions too, so that
+    a new channel would duplicate them.
     """
     if ours := [each for each in channels if each.delivers_source_transactions]:
         return min(ours, key=_channel_preference_key)
@@ -198,10 +206,11 @@ def find_duplicate_channels(
     channels: Sequence[Channel],
     history: SourceLineage,
 ) -> list[Channel]:
-    """List the channels that deliver only the same transactions as the channel `kept`, and so can
-    be removed.
+    """List the server's replication channels that merely duplicate the channel `kept` by also
+    delivering the source's transactions, so that they can be removed.
 
-    Raises KingbusError if removing such a channel would change what the server applies.
+    Raises KingbusError if removing one could change which transactions the server applies, for
+    example because its filters differ.
     """
     if kept is None:
         return []
@@ -229,7 +238,9 @@ def find_duplicate_channels(
 
 
 def choose_unused_channel_name(facts: DatabaseServerFacts, channels: Sequence[Channel]) -> str:
-    """Choose the name of a new channel: the default channel if that is free, else `kingbus`."""
+    """Choose the name for a new replication channel to the relay: the default channel ("") if that
+    is unused, and otherwise `kingbus`, `kingbus_2` and so on.
+    """
     taken = {each.link.name for each in channels}
     if taken and facts.has_one_channel:
         raise KingbusError(

@@ -58,8 +58,8 @@ def enable_scheduled_events(
 
 
 def disable_scheduled_events(server: Server, state: DatabaseServerFacts) -> Iterator[str]:
-    """Disable a former source's scheduled events in the way that a replica does, and yield a
-    message for each failure.
+    """Disable a former source's scheduled events with ALTER EVENT ... DISABLE ON REPLICA, the
+    status that replicated events have. Yield a message for each failure.
     """
     dialect = state.dialect
     word = "REPLICA" if not dialect.is_mariadb and dialect.version >= (8, 2) else "SLAVE"

@@ -1,5 +1,5 @@
-"""The named lock with which `semi-sync off` warns running guards that it is about to switch
-semi-sync off at the source.
+"""Defines the MySQL user lock (GET_LOCK) with which `kingbus source semi-sync off` warns running
+failover guards that it is about to switch semi-sync off at the source.
 """
 
 from typing import Final
@@ -9,7 +9,8 @@ SEMI_SYNC_OFF_LOCK_NAME: Final = "kingbus_semi_sync_off"
 failover guards.
 """
 GUARD_WARNING_SECONDS: Final = 3.0
-"""How long `semi-sync off` holds the lock before it acts, if it cannot notify the relay. Guards
-poll the lock more often than this.
+"""If `kingbus source semi-sync off` cannot notify the relay, it holds a MySQL user lock on the
+source for this long before switching semi-sync off. The failover guards poll that lock more often,
+so they notice the change.
 """
 IS_LOCK_HELD_QUERY: Final = f"SELECT IS_USED_LOCK('{SEMI_SYNC_OFF_LOCK_NAME}') IS NOT NULL"

@@ -1,5 +1,5 @@
-"""The two API requests of a failover: comparing a candidate with the relay's log, and switching the
-relay to that candidate.
+"""Sends the two admin API requests of a failover: one compares the prospective new source's
+transactions with the relay's binlog, and the other makes the relay replicate from that server.
 """
 
 from dataclasses import dataclass
@@ -18,8 +18,9 @@ SOURCE_REFUSED_HTTP_STATUS = 502
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailoverRequest:
-    """The parameters of a failover to the address `candidate_address`, or to the next candidate if
-    `candidate_address` is empty. The methods raise AdminApiError.
+    """The parameters for making the server at `candidate_address` the relay's new source. If the
+    address is empty, the relay chooses the next of its configured servers. The methods raise
+    AdminApiError.
     """
 
     candidate_address: str
@@ -28,7 +29,9 @@ class FailoverRequest:
     accept_loss: bool = False
     accept_unproven_history: bool = False
     promotion_id: int = 0
-    """The id of the promotion to which this failover belongs, or 0."""
+    """The ID under which the cluster has recorded the replica promotion that sends this request, or
+    0 if the request is not part of a promotion.
+    """
 
     def _build_request_body(self) -> Failover:
         """Build the JSON body of the failover request. Fields with default values are omitted,
@@ -48,14 +51,16 @@ class FailoverRequest:
     def compare_candidate_with_relay(
         self, api: "AdminClient", *, ignores_old_source: bool = False
     ) -> CandidateData:
-        """Ask the relay to compare the candidate with the relay's log, and return the result."""
+        """Ask the relay to compare the transactions of the prospective new source with its own
+        binlog, and return its verdict on whether that server can become the source.
+        """
         (found,) = api.get_binlog_syncer_candidates(
             to=self.candidate_address or None,
             accept_errant=self.accepted_errant_gtids or None,
             accept_loss=self.accept_loss or ignores_old_source or None,
             accept_unproven=self.accept_unproven_history or None,
-            # Allow the relay to log in with the source's password, because this server is about to
-            # become the source.
+            # Allow the relay to log in to this server with the password of its replication account,
+            # because the operator has chosen the server as the next source.
             send_password=True,
             channel=self.channel,
             seconds=API_REQUEST_SECONDS_MAX,

@@ -1,5 +1,5 @@
-"""The state that a promotion observes at the servers and in the relay's log. Each step of a
-promotion is decided from this state alone.
+"""Defines the observed state of the relay and the database servers, from which each step of
+promoting a replica to source is decided.
 """
 
 from collections.abc import Mapping
@@ -21,11 +21,13 @@ test whether that server can log in at the relay.
 
 
 class PromotionError(KingbusError):
-    """The promotion cannot go on, and waiting would not help."""
+    """Raised when promoting a replica to source cannot continue, and waiting would not help."""
 
 
 class ConcurrentPromotionError(PromotionError):
-    """Another command or guard is already performing a promotion."""
+    """Raised when another kingbus command or failover guard is already promoting or reconfiguring
+    the database server.
+    """
 
 
 def is_temporary(link: ReplicaStatus) -> bool:
@@ -37,8 +39,9 @@ def is_temporary(link: ReplicaStatus) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettingsBeforeFence:
-    """A server's settings before it was made read-only. The relay's log stores them as
-    `FencedServer`.
+    """A source server's read-only and event scheduler settings from before a promotion made it
+    read-only. They are stored in the cluster's Raft log, so that cancelling the promotion can
+    restore them.
     """
 
     address: str
@@ -54,7 +57,9 @@ class SettingsBeforeFence:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventSchedulerState:
-    """Whether a source's event scheduler is on, and its enabled events."""
+    """Whether a source server's event scheduler is running, and which scheduled events (CREATE
+    EVENT) are enabled. A failover recreates this state on the new source.
+    """
 
     is_scheduler_on: bool
     events: tuple[Table, ...]
@@ -62,8 +67,9 @@ class EventSchedulerState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PromotionRecord:
-    """A promotion as stored in the relay's log; see `state.promotion`. If `id` is 0, the record
-    exists only in the running command.
+    """The progress of promoting a replica to source, as stored in the cluster's Raft log so that
+    another process can finish or cancel the promotion. If `id` is 0, the record is not stored and
+    exists only in this process.
     """
 
     id: int = 0
@@ -104,16 +110,18 @@ class OldSourceState:
     holds_global_read_lock: bool = False
     has_writers: bool = False
     lacks_account: bool = False
-    """Whether the server rejected the login as unknown, as a wiped or replaced server would."""
+    """Whether the old source rejected the operator's login with "access denied", as a wiped or
+    replaced server would.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayState:
-    """The state of the relay's replication from its source, as a promotion needs it.
+    """A snapshot of the relay's replication from its source, used while promoting a replica.
 
-    `old_source_address` is the source that the candidate replaces or has replaced, and
-    `former_semi_sync` holds that source's last known semi-sync settings. `own` contains the
-    addresses and UUIDs of the relay, and `upstream` those of its present and former sources.
+    `old_source_address` is the source that the promoted replica replaces, and `former_semi_sync`
+    holds that source's last known semi-sync settings. `own` holds the addresses and UUIDs of the
+    relay, and `upstream` those of its current and former sources.
     """
 
     is_changed: bool
@@ -136,7 +144,9 @@ class RelayState:
     user: str = ""
     """The user with which the relay logs in at its source."""
     known_loss: str = ""
-    """Why the source may have confirmed commits that the relay lacks."""
+    """Why the source may have confirmed commits to clients that the relay never received, for
+    example because semi-sync was off. Empty if no such reason is known.
+    """
     is_rolled_back: bool = False
     """Whether the former source has lost transactions that the relay has, or has different
     transactions under the same GTIDs.
@@ -144,4 +154,6 @@ class RelayState:
     keeps_instances: bool = False
     keeps_promotions: bool = False
     promotion: PromotionRecord | None = None
-    """The latest promotion, if any."""
+    """The cluster's record of the most recent promotion of a replica to source, or None if there
+    has been none.
+    """

@@ -32,8 +32,8 @@ hung server delays the failover by this long.
 QUICK_RESPONSE_SECONDS: Final = 0.2
 QUERY_TIMEOUT_SECONDS: Final = 3.0
 READ_ONLY_LOCK_WAIT_SECONDS: Final = 1.0
-"""How long the change to read-only may wait for running statements. All other writes are blocked
-during that wait.
+"""How many seconds SET read_only may wait for running statements before giving up. The limit is
+short because all other writes are blocked during the wait.
 """
 FENCE_SECONDS_MAX: Final = 10
 READ_ONLY_RETRY_SECONDS: Final = 10.0
@@ -57,9 +57,10 @@ _T = TypeVar("_T")
 
 
 class OldSource:
-    """Observes the server that is being replaced, and fences it (makes it read-only).
+    """Queries the source server that a failover is replacing, and makes it read-only.
 
-    The callback `is_heard` returns within about a second whether the server answers the relay.
+    The callback `is_heard` tells, within about a second, whether the relay can still reach that
+    server.
     """
 
     def __init__(
@@ -100,10 +101,11 @@ class OldSource:
         return self._asked
 
     def observe(self, *, candidate: str) -> OldSourceState:
-        """Read the server's state. Once the server has failed to answer, later calls do not wait
-        for it.
+        """Return the state of the source that is being replaced. After the server has once failed
+        to answer, later calls return at once instead of waiting for another timeout.
 
-        `candidate` is the UUID of the server that replaces this source.
+        `candidate` is the UUID of the replica being promoted, to detect that the old source's
+        address now leads there.
         """
         asked = self.begin_observing()
         if self._silent is not None and not asked.done():
@@ -120,7 +122,9 @@ class OldSource:
         return found
 
     def close(self) -> None:
-        """Disconnect from the server, which releases MariaDB's global read lock."""
+        """Disconnect from the old source. On MariaDB this releases the global read lock that was
+        taken to block writes.
+        """
         self._is_locked = False
         if self._asked is None:
             self._server.close()
@@ -194,7 +198,8 @@ class OldSource:
         except ServerRefusedError as error:
             if error.code != _LOCK_WAIT_TIMEOUT:
                 raise
-            # Undo the partial change, so that applications can write until the next attempt.
+            # Making the server read-only timed out part way. Restore the previous settings, so that
+            # applications can keep writing until the next attempt.
             if not kills:
                 self._server.execute_statements(
                     statements.unfence_statements(
@@ -297,15 +302,15 @@ class OldSource:
         return other
 
     def kill_blocked_writers(self) -> None:
-        """Kill the sessions that wait for the global read lock.
+        """Kill the sessions that are blocked by the global read lock on a former MariaDB source.
 
-        If administrators are writing, also set `tx_read_only`, so that new sessions can only read.
-        The variable is not set otherwise, because it also stops the server from applying as a
-        replica.
+        If administrators are writing, whom read_only does not stop, also set `tx_read_only`, so
+        that new sessions can only read. It is not set otherwise, because it also stops the
+        replication SQL thread.
         """
         blocked = self._sessions_waiting_for_lock()
-        # Ordinary users reach the lock only with the COMMIT of an earlier transaction, so any other
-        # statement is an administrator's.
+        # read_only already rejects ordinary users' writes, so only their COMMIT can be waiting for
+        # the global read lock. Any other waiting statement comes from an administrator.
         if any(not str(row["Info"]).upper().startswith("COMMIT") for row in blocked):
             self._server.ask("SET GLOBAL tx_read_only = ON")
         _kill_sessions(self._server, [int(row["Id"]) for row in blocked])
@@ -321,8 +326,9 @@ class OldSource:
     def _kill_blocking_sessions(
         self, other: Server, state: DatabaseServerFacts, fenced: Future[None], own: int
     ) -> None:
-        """Kill the sessions that block the pending change to read-only. While the change is
-        pending, no new write begins.
+        """Kill the sessions that block SET read_only, which is running in the background as
+        `fenced`, using the second connection `other`. No new write can begin while that statement
+        waits.
         """
         pending_until = time.monotonic() + FENCE_SECONDS_MAX / 2
         ended: set[int] = set()
@@ -351,22 +357,24 @@ class OldSource:
                 fenced
             ):
                 return
-        # One session waits for semi-sync on behalf of a whole group of commits. If it ended first,
-        # the others would be confirmed although no replica has them.
+        # In a group commit, one session waits for the semi-sync acknowledgement on behalf of all.
+        # Kill that session last, or the other clients would be told that their commits succeeded
+        # although no replica has them.
         rows = sessions()
         waiting = [row for row in rows if _is_waiting_for_semi_sync_ack(row)]
         is_hidden = not rights.sees_all_sessions(state)
         if is_hidden or any(_may_be_committing(row) for row in rows if row not in waiting):
-            # Leave the waiting commits alone, because there may be a committing session that this
-            # user cannot see or kill.
+            # Do not kill the sessions that wait for semi-sync, because that could confirm the
+            # commit of another session in their group commit, which this user cannot see or kill.
             return
         if (
             len(self._kill_and_report_sessions(other, waiting)) < len(waiting)
             or state.semi_sync is None
         ):
             return
-        # MySQL goes on waiting for the acknowledgement after a KILL. The clients are disconnected,
-        # so switching semi-sync off briefly confirms no commit.
+        # After KILL, MySQL keeps waiting for the semi-sync acknowledgement, so release the wait by
+        # switching semi-sync off briefly. The clients are already disconnected, so none is told
+        # that its commit succeeded.
         now = other.semi_sync()
         if now is not None and now.waiting and time.monotonic() < pending_until:
             try:
@@ -395,8 +403,8 @@ def kill_committing_sessions(server: Server) -> None:
     Idle sessions and readers stay connected. This function needs no second connection.
     """
     rows = [row for row in _list_client_sessions(server) if _may_be_writing(row)]
-    # Kill the session that waits on behalf of a commit group last, or the group's other commits
-    # would be confirmed.
+    # Kill last the session that waits for the semi-sync acknowledgement on behalf of a group
+    # commit. Otherwise the group's other clients would be told that their commits succeeded.
     for row in sorted(rows, key=_is_waiting_for_semi_sync_ack):
         try:
             server.ask(f"KILL CONNECTION {row['Id']}")
@@ -408,7 +416,8 @@ def kill_committing_sessions(server: Server) -> None:
 def _may_be_writing(row: Row) -> bool:
     if row["Command"] == "Sleep" or row["User"] == "unauthenticated user":
         return False
-    # The state counts too, since a SELECT commits if it calls a function that writes.
+    # Treat a SELECT as harmless only if its process list state shows that it is reading, because a
+    # SELECT that calls a function which writes also commits.
     is_query = str(row["Info"]).lstrip().upper().startswith("SELECT")
     return not (is_query and row["State"] in _READING_THREAD_STATES)
 
@@ -449,7 +458,7 @@ def _may_be_committing(row: Row) -> bool:
 
 
 def _kill_sessions(server: Server, ids: Iterable[int]) -> set[int]:
-    """Kill sessions, and return the ids of those for which the server allowed it."""
+    """Run KILL CONNECTION for each session ID, and return the IDs for which it succeeded."""
     ended = set()
     for session in ids:
         with contextlib.suppress(ServerRefusedError):

@@ -17,7 +17,7 @@ def install_semi_sync(server: Server, state: DatabaseServerFacts) -> None:
         server.execute_statements(statements.install_semi_sync_statements(state))
     finally:
         if statements.is_super_read_only(state):
-            # A long statement of the applier can block `super_read_only`. If so, `read_only` is
-            # still on.
+            # Switch `super_read_only` back on, but wait only briefly, because a long replicated
+            # statement can block the change. If it fails, `read_only` still protects the server.
             server.ask(f"SET SESSION lock_wait_timeout = {READ_ONLY_WAIT_SECONDS_MAX}")
             server.execute_ignoring_errors("SET GLOBAL super_read_only = ON")

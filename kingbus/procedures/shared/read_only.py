@@ -1,5 +1,5 @@
-"""Decides whether a guard, or the cancellation of a promotion, may make a read-only source writable
-again. This module does no I/O.
+"""Decides whether kingbus may automatically make a read-only source writable again, after the
+source has restarted or a promotion was cancelled. This module does no I/O.
 """
 
 from kingbus.procedures.shared.observations import RelayState, SettingsBeforeFence
@@ -8,11 +8,12 @@ from kingbus.state.instances import DatabaseInstance
 
 
 def is_read_only_by_operator(entry: DatabaseInstance, facts: DatabaseServerFacts) -> bool:
-    """Return whether an operator made the source read-only while it was running.
+    """Return whether an operator deliberately made the running source read-only, in which case
+    kingbus must not make it writable.
 
-    This is not the case if the server has been read-only since its start, as with the manual's
-    `read_only = ON`, or if a promotion has fenced it. MySQL 5.7 does not show where a variable's
-    value comes from, so there the only evidence is a restart after a recorded start time.
+    The answer is False if the server started read-only because of its configuration, or if a
+    promotion made it read-only. MySQL 5.7 does not show where a variable's value comes from, so
+    there a changed start time is the only evidence.
     """
     if facts.is_writable or entry.awaits_opening:
         return False

@@ -1,6 +1,8 @@
-"""Stores and updates the record of a promotion in the relay's log, through the admin API.
+"""Saves the progress of promoting a replica to source in the cluster's Raft log, through the admin
+API, so that another process can finish or cancel the promotion.
 
-While any member runs a version without such records, the record exists only in the running command.
+If any cluster node runs a version without this feature, the progress is kept only in the running
+command.
 """
 
 from dataclasses import replace
@@ -20,7 +22,8 @@ from kingbus.statements.statement import Table
 
 
 class PromotionRecordStore:
-    """Stores the progress of a promotion.
+    """Saves the progress of promoting a replica to source in the kingbus cluster, through the admin
+    API.
 
     All methods block and raise AdminApiError. The error's code is OTHER_PROMOTION if another
     promotion was recorded first.
@@ -40,7 +43,9 @@ class PromotionRecordStore:
         has_semi_sync: bool,
         abandons: bool,
     ) -> PromotionRecord:
-        """Record a new promotion, or continue an unfinished promotion of the same candidate."""
+        """Record in the cluster that the promotion of the replica `candidate` to source has begun,
+        or resume an unfinished promotion of the same replica. Return the promotion's record.
+        """
         if not relay.keeps_promotions:
             return PromotionRecord(
                 state=PROMOTION_BEGUN,
@@ -69,7 +74,9 @@ class PromotionRecordStore:
         )
 
     def check_is_latest_promotion(self, record: PromotionRecord) -> None:
-        """Raise ConcurrentPromotionError if another promotion has begun since this one."""
+        """Raise ConcurrentPromotionError if another process has begun to promote a replica since
+        the promotion `record` began.
+        """
         if not record.id:
             return
         last = self._member.api.get_binlog_syncer_status(channel=self._channel).get("promotion")
@@ -85,8 +92,9 @@ class PromotionRecordStore:
         before: SettingsBeforeFence,
         schedule: EventSchedulerState | None,
     ) -> PromotionRecord:
-        """Store a server's settings before it is made read-only. If they are stored already, the
-        earlier values are kept.
+        """Add a server's current read-only and event scheduler settings to the promotion's record
+        before the server is made read-only, so that a cancellation can restore them. Settings saved
+        by an earlier attempt are kept.
         """
         if any(each.address == before.address for each in record.fenced):
             return record

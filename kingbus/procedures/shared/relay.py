@@ -1,4 +1,6 @@
-"""The requests that a promotion sends to the relay, through the admin API of any member."""
+"""Wraps the admin API requests that are sent to the kingbus cluster while a replica is promoted to
+source or attached to the relay.
+"""
 
 import secrets
 from collections.abc import Mapping
@@ -67,16 +69,17 @@ class PromotionRelayClient:
         return relay_state(status, self.sources["nodes"], to=self._request.candidate_address)
 
     def fetch_candidate_verdict(self, *, with_old_source: bool) -> PromotionAssessment:
-        """Ask the relay whether the candidate can become the source.
+        """Ask the relay whether the replica being promoted has the transactions needed to become
+        the source.
 
-        With `with_old_source`, the relay also queries the old source, which may take a second. The
-        actual change of source always queries the old source.
+        With `with_old_source`, the relay also checks the old source for transactions that would be
+        lost, which may take a second. The actual switch always makes that check.
         """
         found = self._request.compare_candidate_with_relay(
             self._member.api, ignores_old_source=not with_old_source
         )
-        # Reject a candidate that clients already write to, because the transactions that it lacks
-        # may conflict with their writes.
+        # Reject a replica that lacks some of the relay's transactions and already has client writes
+        # of its own, because the two may conflict.
         is_in_use = found.get("code") == "stray" and found["extra_transactions"]
         is_unfit = is_in_use and not self._request.accepted_errant_gtids
         return replace(
@@ -99,8 +102,8 @@ class PromotionRelayClient:
         return False
 
     def instances(self, relay: RelayState) -> dict[str, InstanceData]:
-        """Return the recorded servers by address, or nothing while any member runs a version that
-        does not record instances.
+        """Fetch the database servers that are registered with the cluster, keyed by address. The
+        result is empty while any node runs a version too old to keep such a register.
         """
         if not relay.keeps_instances:
             return {}
@@ -114,7 +117,9 @@ class PromotionRelayClient:
         return sightings.report_server_start(self._member, self._channel, server, facts)
 
     def store_candidate_tls_settings(self, tls: Mapping[str, str]) -> None:
-        """Store the TLS settings that the candidate will use if it later rejoins as a replica."""
+        """Save in the cluster the TLS settings with which the replica being promoted connects to
+        the relay, for use if that server later becomes a replica again.
+        """
         body: EditInstance = {"address": self._request.candidate_address, "tls": dict(tls)}
         self._member.api.put_instances(body, channel=self._channel)
 
@@ -135,15 +140,17 @@ class PromotionRelayClient:
             try:
                 self._member.api.put_instances(body, channel=self._channel)
             except AdminApiError as error:
-                # Ignore the refusal by a node of version 0.4.0, which does not know this field.
+                # Ignore HTTP 400, with which a kingbus 0.4.0 node rejects the field
+                # `awaits_opening` that it does not know.
                 if error.status != _HTTP_BAD_REQUEST:
                     raise
 
     def record_source_writable_again(self, relay: RelayState, address: str) -> None:
-        """Record that calling off the promotion made the source writable again, so that a later
-        read-only state is attributed to an operator.
+        """After a cancelled promotion has made the source writable again, record that in the
+        cluster. If the source later becomes read-only, the failover guard then assumes that an
+        operator did that, and leaves it so.
 
-        The receiver records this too, but only once it reaches the source.
+        The relay records this too, but only once it has reconnected to the source.
         """
         with suppress(AdminApiError):
             row = self.instances(relay).get(address)
@@ -152,8 +159,8 @@ class PromotionRelayClient:
                 self._member.api.put_instances(body, channel=self._channel)
 
     def record_source_start_time(self, relay: RelayState, source: DatabaseServerFacts) -> None:
-        """Record the start time of a writable source with semi-sync enabled, so that a later
-        restart can be recognized.
+        """Save the start time of the source's mysqld in the cluster if the source is writable, so
+        that the failover guard can recognize a later restart.
         """
         # An API error is harmless, because a running `kingbus guard` stores the source's start time
         # too.
@@ -210,10 +217,11 @@ class PromotionRelayClient:
         )
 
     def create_user(self, prefix: str, server_id: int, *, otherwise: str) -> tuple[str, str]:
-        """Create this channel's replication user for a server, and return its name and password.
+        """Create a user on the relay with which the database server `server_id` can replicate, and
+        return the user's name and password.
 
-        If an earlier run has left the user, it gets a new password. See `user_name` for
-        `otherwise`.
+        If the user exists from an earlier run, it gets a new password. `otherwise` is the error
+        hint to show if the API account may not manage users.
         """
         name = self.user_name(prefix, server_id, otherwise=otherwise)
         # Generate 32 characters, the longest replication password that MySQL accepts.
@@ -239,8 +247,8 @@ class PromotionRelayClient:
             return ""
         name = relay_users.choose_replication_user_name(prefix, server_id, self._channel, users)
         if all(user["name"] != name for user in users):
-            # Send no request for a missing user, because the refusal would look like an intrusion
-            # in the audit log.
+            # Do not ask the relay to delete a user that does not exist, because the failed request
+            # would look like an intrusion attempt in the audit log.
             return ""
         try:
             self._member.api.delete_users({"name": name}, channel=self._channel)
@@ -261,8 +269,9 @@ def is_commit_safety_unrecorded(status: SyncerStatusData) -> bool:
 
 
 def wait_for_commit_safety_record(member: ClusterConnection, channel: str) -> list[str]:
-    """Wait until the next failover could rely on the new source's semi-sync. Return a note for the
-    operator if the wait fails.
+    """After a promotion, wait until the cluster has recorded whether the new source's semi-sync
+    protects all commits, which the next automatic failover requires. Return a note for the operator
+    if the wait fails.
     """
 
     def turn() -> str | None:
@@ -284,13 +293,14 @@ def wait_for_commit_safety_record(member: ClusterConnection, channel: str) -> li
 
 
 def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: str) -> RelayState:
-    """Convert the receiver's status to a RelayState. The status format of version 0.2.0 is accepted
+    """Convert the admin API's status of the relay's replication from its source into a RelayState.
+    `to` is the address of the replica being promoted. The older format of kingbus 0.2.0 is accepted
     too.
     """
     present, retired = status["current_addr"], status.get("retired")
     if retired is None:
-        # Version 0.2.0 reports the candidate that it tried last as the current address, and lists
-        # the old source after the new source.
+        # kingbus 0.2.0 does not list former sources, so infer them. Its `current_addr` is merely
+        # the address tried last, and its `mysql_addrs` lists the old source after the new source.
         is_sure = status["status"] == "running" and present
         present = present if is_sure else status["mysql_addr"]
         others = [each for each in status["mysql_addrs"] if each != present]
@@ -305,8 +315,9 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
     }
     sources = [each for each in (own, *retired) if each["mysql_addr"] != to]
     former = sources[0] if sources else _EMPTY_SOURCE_RECORD
-    # A source that was lost right after its promotion has no recorded semi-sync settings, so use
-    # its predecessor's. Skip predecessors with semi-sync off, because a demotion switches it off.
+    # A source that died right after its promotion has no recorded semi-sync settings, so use those
+    # of the source before it. Skip former sources with semi-sync off, because becoming a replica
+    # switches it off.
     earlier = (each.get("semi_sync") or {} for each in retired)
     semi_sync = former.get("semi_sync") or next(
         (each for each in earlier if each.get("enabled") == "ON"), None

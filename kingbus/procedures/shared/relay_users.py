@@ -1,9 +1,10 @@
-"""Names the replication users that commands create at the relay. Pure.
+"""Chooses the names of the replication users that kingbus commands create on the relay. This module
+does no I/O.
 
-All channels share one list of users, and a login leads to the channel of its user. Separate shards
-often number their servers alike, so a server id alone does not make a name unique: a command that
-took over another channel's user would lock out that user's replica, and send its own replica the
-other shard's transactions.
+The relay's channels, one for each source, share one list of users, and the user determines which
+source's binlog a replica receives. Separate shards often use the same server IDs, so names include
+the channel too. Reusing another channel's user would lock out its replica, and send the new replica
+the wrong shard's transactions.
 """
 
 from collections.abc import Collection
@@ -14,9 +15,13 @@ from kingbus.api_types import UserData
 from kingbus.errors import KingbusError
 
 REPLICA_USER_PREFIX: Final = "replica_"
-"""The prefix of the user with which a server replicates from the relay."""
+"""The name prefix of the user that kingbus creates on the relay for each replica, as in `replica_2`
+for server_id 2.
+"""
 PROMOTION_USER_PREFIX: Final = "promotion_"
-"""The prefix of the user with which a candidate catches up during its promotion."""
+"""The name prefix of the temporary user with which a replica fetches missing transactions from the
+relay while it is being promoted to source.
+"""
 PROBE_USER_PREFIX: Final = "probe_"
 """The name prefix of the temporary relay user with which kingbus tests that a database server can
 log in at the relay, before making that server a replica.
@@ -33,12 +38,12 @@ _USER_NAME_CHARS_MAX: Final = 32
 def choose_replication_user_name(
     prefix: str, server_id: int, channel: str, users: Collection[UserData]
 ) -> str:
-    """Choose the name of a channel's user for a server, given the users that exist.
+    """Choose the name of the user with which the database server `server_id` replicates from the
+    relay, avoiding clashes with the existing `users`.
 
-    The name is `replica_2` in the default channel, and `replica_2_orders` in the channel `orders`.
-    A user that an earlier run has created for the same channel is chosen again. Version 0.4.0 left
-    the channel out of all names, so a short name may belong to any channel. Raises KingbusError if
-    all names are taken.
+    The name is, for example, `replica_2` in the default channel and `replica_2_orders` in the
+    channel `orders`. A user created earlier for the same server and channel is reused, even if
+    kingbus 0.4.0 named it without the channel. Raises KingbusError if all possible names are taken.
     """
     short = f"{prefix}{server_id}"
     hashed = f"{short}_{sha256(channel.encode()).hexdigest()[:8]}"

@@ -1,4 +1,6 @@
-"""The privileges that a promotion needs, so that it does not fail half way for lack of one."""
+"""Lists the MySQL privileges needed to promote a replica to source, so that they can be checked
+before any server is changed.
+"""
 
 from typing import Final
 
@@ -36,8 +38,8 @@ KILL_SESSIONS_PRIVILEGES: Final[PrivilegeNeeds] = (
     ),
     PrivilegeNeed(purpose="end the sessions of administrators", mysql=("SYSTEM_USER",)),
 )
-"""The privileges needed to kill sessions. They are not checked beforehand: without them, the
-promotion waits for the sessions to end.
+"""The MySQL privileges needed to kill sessions that block SET read_only on the old source. They are
+not checked in advance; without them, a promotion waits for those sessions to end.
 """
 KILL_COMMITS_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(
@@ -55,9 +57,10 @@ MOVE_EVENTS_PRIVILEGES: Final[PrivilegeNeeds] = (
         mariadb=("SET USER", "BINLOG ADMIN"),
     ),
 )
-"""The privileges needed if the old source has scheduled events.
+"""The MySQL privileges needed to move scheduled events (CREATE EVENT) from the old source to the
+promoted replica.
 
-Without `EVENT`, the promotion cannot see the events, and reports that in a note.
+Without `EVENT`, a promotion cannot see the events, and tells the operator so.
 """
 
 REQUIRED_PROMOTION_PRIVILEGES: Final = PROMOTION_PRIVILEGES + SET_READ_ONLY_PRIVILEGES

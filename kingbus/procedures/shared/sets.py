@@ -1,4 +1,6 @@
-"""Compares GTID sets of either flavor, and shortens them for messages. Pure."""
+"""Subtracts MySQL or MariaDB GTID sets, and abbreviates them for messages. This module does no
+I/O.
+"""
 
 from typing import Final
 

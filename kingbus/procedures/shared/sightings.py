@@ -1,9 +1,9 @@
-"""Reports sightings to the relay: a server's start time, flush settings and replication filters, as
-a command or guard has observed them.
+"""Reports a database server's start time, flush settings and replication filters to the kingbus
+cluster.
 
-From a sighting, the relay decides whether the server's rows may differ from the source's; see
-`state/suspects.py`. The relay cannot observe as much by itself, because its own account has few
-privileges.
+From these reports the cluster decides whether the server may have lost rows, for example in a crash
+(see `state/suspects.py`). Commands and failover guards must send them, because the relay's own
+MySQL account lacks the privileges to read everything.
 """
 
 import math
@@ -34,17 +34,18 @@ _NOT_STORED_RESPONSE: Final[SightingData] = {
     "shutdown_since": None,
 }
 _RESEND_INTERVAL_SECONDS: Final = 10.0
-"""How long to wait before sending an observation of a server again, if the relay did not store it
-or could not fully examine it.
+"""How long to wait before reporting a server's unchanged start time and settings to the cluster
+again, if the cluster did not store the last report or could not yet tell whether the server had
+crashed.
 """
 
 
 def build_server_observation(facts: DatabaseServerFacts, ours: frozenset[str]) -> ServerObservation:
-    """Extract a server's start time, flush settings and replication filters from its observed
-    state.
+    """Build the report from which the cluster decides whether a server may have lost rows: its
+    start time, flush settings and replication filters.
 
-    `ours` contains the addresses and identities of the relay and its sources, and selects the
-    replication channels to include.
+    Only the replication channels that connect to an address or UUID in `ours` (the relay and its
+    sources) are included.
     """
     return RowLossSigns(
         address=facts.address,
@@ -60,10 +61,10 @@ def build_server_observation(facts: DatabaseServerFacts, ours: frozenset[str]) -
 def report_server_start(
     member: ClusterConnection, channel: str, server: Server, facts: DatabaseServerFacts
 ) -> str:
-    """Report a server's start time and flush settings to the relay, but not its replication
-    filters.
+    """Report a server's start time and flush settings, but not its replication filters, to the
+    cluster, which decides whether a crash may have cost the server rows.
 
-    Returns why the server's rows may differ from the source's, or "" if the server is not suspect.
+    Return why the server's rows may differ from the source's, or "".
     """
     return send_server_observation(
         member, channel, server, build_server_observation(facts, frozenset())
@@ -73,10 +74,11 @@ def report_server_start(
 def send_server_observation(
     member: ClusterConnection, channel: str, server: Server, sighting: ServerObservation
 ) -> SightingData:
-    """Send an observation of a server to the relay, and return the relay's answer.
+    """Send a server's start time, flush settings and replication filters to the cluster, and return
+    the cluster's verdict on whether the server may have lost rows.
 
-    If the relay asks for details of the server's binary log, the observation is sent again with
-    them. Raises AdminApiError and ServerError.
+    If the cluster asks for binlog evidence of a clean shutdown, read it from the server and send
+    the report again. Raises AdminApiError and ServerError.
     """
 
     def send(each: ServerObservation) -> SightingData:
@@ -93,7 +95,8 @@ def send_server_observation(
     except AdminApiError as error:
         if error.status not in _UNKNOWN_ROUTE_HTTP_STATUSES and error.code != NO_SUCH_OPERATION:
             raise
-        # Treat the observation as not stored, because a node of version 0.4.0 lacks this API route.
+        # A kingbus 0.4.0 node has no admin API route for reporting a server's start time and
+        # settings. Answer as if the report had been accepted but not stored.
         return _NOT_STORED_RESPONSE
     return answer
 
@@ -114,11 +117,11 @@ class ServerObservationReporter:
     def report_and_get_suspect_reason(
         self, server: Server, sighting: ServerObservation, *, recorded: str | None = None
     ) -> str:
-        """Report an observation of the server to the relay, and return why the server's rows may
-        differ from the source's, or "".
+        """Report a server's start time and settings to the cluster, and return why the server may
+        have lost rows, or "".
 
-        The relay is asked again only if the observation has changed, if a repetition is due, or if
-        the reason in `recorded` differs from the relay's last answer.
+        The previous answer is reused unless the report has changed, a retry is due, or the reason
+        `recorded` in the cluster differs from that answer.
         """
         is_due = time.monotonic() >= self._repeat_at
         if is_due or sighting != self._last or recorded not in {None, self._suspect}:

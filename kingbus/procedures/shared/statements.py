@@ -1,5 +1,5 @@
-"""Builds the SQL of a promotion's steps in each server's own syntax. None of these statements is
-logged with a GTID.
+"""Builds the SQL statements for promoting a replica to source, in the syntax of each MySQL or
+MariaDB version. None of these statements is logged with a GTID.
 """
 
 from collections.abc import Iterable, Mapping
@@ -15,12 +15,12 @@ from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import DEFAULT_TRACE_LEVEL, SemiSync, semi_sync_plugin_for_version
 
 PROMOTION_CHANNEL_NAME: Final = "kingbus_promotion"
-"""The name of the promotion's temporary replication channel. A separate channel leaves the settings
-of the other channels unchanged.
+"""The name of the temporary replication channel through which a replica catches up from the relay
+while it is being promoted. Using a separate channel leaves its other channels unchanged.
 """
 
 StatementsWithUndo: TypeAlias = dict[str, list[str]]
-"""A sequence of statements, each mapped to the statements that undo it."""
+"""SQL statements in the order of execution, each mapped to the statements that revert it."""
 
 
 # The following functions build the SQL that makes a server read-only or writable.
@@ -36,8 +36,8 @@ def fence(dialect: Dialect) -> str:
 
 
 def unfence_statements(server: DatabaseServerFacts, before: SettingsBeforeFence) -> list[str]:
-    """Build the statements that undo a fence, restoring both the current and the persisted settings
-    from `before`.
+    """Build the SQL that reverts making a server read-only after a cancelled promotion, restoring
+    both the running and the persisted settings from `before`.
     """
     statements = []
     # Restore the persisted value with SET PERSIST or RESET PERSIST, because SET PERSIST_ONLY would
@@ -105,10 +105,9 @@ def persist_config_marker_statements(server: DatabaseServerFacts) -> list[str]:
 
 
 def disable_semi_sync_statements(server: DatabaseServerFacts) -> list[str]:
-    """Build the statements that undo `enable_semi_sync_statements`.
+    """Build the SQL that switches source-side semi-sync off, and removes its persisted settings.
 
-    They remove all persisted semi-sync settings, except an OFF that overrides the server's
-    configuration file.
+    If the server's option file enables semi-sync, OFF is persisted to override that file.
     """
     if (own := server.semi_sync) is None:
         return []
@@ -218,8 +217,8 @@ def stop_receiving_statements(dialect: Dialect, links: Iterable[ReplicaStatus]) 
 
 
 def can_attach(server: DatabaseServerFacts, node: Address) -> bool:
-    """Return whether the server can add a channel to `node`. MariaDB refuses a second channel to
-    one address, even if the first is stopped.
+    """Return whether the server can add a replication channel to the kingbus node at `node`.
+    MariaDB refuses a second channel to the same address, even if the first is stopped.
     """
     taken = {link.address for link in server.links if link.name != temporary_channel_name(server)}
     return not (server.dialect.is_mariadb and str(node) in taken)
@@ -282,8 +281,9 @@ def detach_statements(dialect: Dialect, names: Iterable[str]) -> list[str]:
 
 
 def remove_source_list_statement(name: str, group: str) -> str:
-    """Build the statement that removes the relay from a channel's failover source list. MySQL keeps
-    that list even after the channel is removed.
+    """Build the SQL that removes the relay's nodes from the source list of MySQL's asynchronous
+    connection failover for the channel `name`. MySQL keeps that list even after the channel is
+    removed.
     """
     return (
         f"SELECT asynchronous_connection_failover_delete_managed({quoted(name)}, {quoted(group)})"

@@ -1,5 +1,6 @@
-"""Collects the evidence that the module `channels` needs to classify a server's replication
-channels. This module changes nothing at any server.
+"""Queries a database server and the servers from which it replicates, to find out which of its
+replication channels deliver the transactions of the relay's source. Nothing is changed on any
+server.
 """
 
 import re
@@ -33,7 +34,9 @@ from kingbus.state.choice import select_gtids_written_by
 
 LOGIN_TIMEOUT_SECONDS: Final = 3.0
 _REPLICATION_CHAIN_DEPTH_MAX: Final = 5
-"""The longest chain of intermediate primaries that is followed."""
+"""The maximum number of servers that are queried along a replication chain (replica, its source,
+that server's source, and so on) when tracing where a channel's transactions come from.
+"""
 _RELAY_LOG_EVENTS_READ_MAX: Final = 200
 _MARIADB_GTID: Final = re.compile(r"(\d+)-(\d+)-(\d+)")
 
@@ -57,8 +60,9 @@ def read_reported_host_and_port(server: Server) -> str:
 def build_source_history(
     relay: RelayState, gtids: GtidSet, source_place: str = ""
 ) -> SourceLineage:
-    """Build the description of the relay's source against which replication channels are
-    classified. `gtids` are the GTIDs of the source and the relay.
+    """Collect the addresses, UUIDs and GTIDs of the relay and its current and former sources, by
+    which a replication channel is recognized as delivering the source's transactions. `gtids` are
+    the GTIDs of the source and the relay.
     """
     source = frozenset({relay.source, relay.source_uuid}) - {""}
     return SourceLineage(
@@ -73,11 +77,11 @@ def build_source_history(
 def classify_replication_channels(
     server: Server, facts: DatabaseServerFacts, account: OperatorAccount, history: SourceLineage
 ) -> list[Channel]:
-    """Classify a server's replication channels by origin, leaving out the temporary channels of
-    kingbus.
+    """Determine for each of a server's replication channels whether it leads to the relay, the
+    source, an intermediate server or an unrelated server. The temporary channels of kingbus are
+    ignored.
 
-    The operator's login is tried at a channel's upstream server only if the classification needs
-    that server's answer.
+    The operator's `account` is used to log in to a channel's upstream server only when necessary.
     """
 
     def classify_channel_origin(channel: Channel) -> Channel:
@@ -120,7 +124,8 @@ def _received_gtids(server: Server, link: ReplicaStatus) -> GtidSet:
         f"SHOW RELAYLOG {quoted(link.name)} EVENTS IN "
         f"{quoted(file)} LIMIT {_RELAY_LOG_EVENTS_READ_MAX}"
     )
-    # Ignore a refusal, because the applier may just have deleted the relay log file.
+    # Ignore a failure of SHOW RELAYLOG EVENTS, because the replication SQL thread may just have
+    # deleted that relay log file.
     with suppress(ServerRefusedError):
         for event in server.ask(query) if file else ():
             if event["Event_type"] in {"Gtid", "Gtid_list"}:
@@ -133,8 +138,8 @@ def _received_gtids(server: Server, link: ReplicaStatus) -> GtidSet:
 def _walk_upstream_servers(
     link: ReplicaStatus, account: OperatorAccount, history: SourceLineage
 ) -> Iterator[Upstream]:
-    """Yield the chain of servers from a channel's upstream server towards the source, as far as
-    they answer.
+    """Follow a replication chain upwards from the channel `link` towards the relay's source, and
+    yield each server that can be queried.
     """
     for _ in range(_REPLICATION_CHAIN_DEPTH_MAX):
         upstream = _query_upstream_server(link, account, history)
@@ -194,8 +199,8 @@ def _query_upstream_server(
         ) as other,
     ):
         facts = look(other)
-        # Check that this is the replica's upstream server, because the address may lead elsewhere
-        # from this machine.
+        # Check that the server which answered is the one that the replica's channel connects to,
+        # because the same address may lead to a different server from this machine.
         if identify_connected_server(link, is_mariadb=facts.dialect.is_mariadb) not in {
             "",
             facts.uuid,

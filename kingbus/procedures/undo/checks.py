@@ -1,4 +1,6 @@
-"""Decides whether an undo may continue, and which warnings it reports."""
+"""Decides whether `kingbus recover undo` can safely revert the selected transactions, and which
+warnings it reports.
+"""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
@@ -209,11 +211,11 @@ class UndoSafetyChecks:
         return next(filter(None, doubts), "")
 
     def _check_rows_unchanged(self) -> None:
-        """Refuse to undo the server's most recent transactions unless all rows are exactly as those
-        transactions left them.
+        """When undoing a former source's last transactions, raise UndoRefusedError unless all rows
+        are exactly as those transactions left them.
 
-        No later transaction exists, so a row that seems to be undone already has either been lost
-        or is a duplicate of another row.
+        No later transaction exists, so a row that already looks restored has either been lost or
+        duplicates another row.
         """
         for work, found in zip(self._plan.tables, self._report.tables, strict=True):
             if found.undone or found.changed:

@@ -1,8 +1,9 @@
-"""Refuses to undo values whose meaning depends on an old column definition that the log lacks.
+"""Refuses an undo if old row events cannot be decoded reliably, because a later ALTER TABLE changed
+a column and the binlog lacks its former signedness, character set or ENUM members.
 
-The undo is still allowed if the server proves that the ALTER TABLE did not copy the table, because
-only a copy can change stored values. For example, appending members to an ENUM needs no copy, but
-reordering the members does.
+The undo is still allowed if the server proves that the ALTER TABLE did not rebuild the table,
+because only a rebuild changes stored values. For example, appending ENUM members needs no rebuild,
+but reordering them does.
 """
 
 from itertools import chain
@@ -29,9 +30,9 @@ def check_former_definitions(
     later: LaterChangeCollector,
     decoders: RowDecoderCache,
 ) -> None:
-    """Raise UndoRefusedError if the undo would write an ambiguous value, or use one to find a row.
-
-    A value is ambiguous if its meaning depends on an unknown former column definition.
+    """Raise UndoRefusedError if a value that the undo must write or search for cannot be decoded
+    reliably, because the column was altered since and the binlog lacks its former definition, such
+    as its signedness.
     """
     table, in_place = shape.table, dict[int, bool]()
     for runs in (
@@ -111,11 +112,11 @@ def _alter_kept_stored_values(
 def _table_id_predates_ddl(
     session: Session, table: Table, timeline: DdlTimeline, point: int
 ) -> bool:
-    """Tell whether InnoDB's table IDs prove that the DDL statement at `point` did not copy the
-    table.
+    """Tell whether InnoDB's table IDs prove that the ALTER TABLE at index `point` of `timeline` did
+    not rebuild `table`.
 
-    A copied table gets a new, higher ID. The proof is therefore another table that has a higher ID
-    and is older than the statement. IDs survive writes and restarts, but reading them requires the
+    A rebuilt table gets a new, higher ID. So the proof is another table that has a higher ID but is
+    older than the statement. The IDs survive writes and restarts, but reading them requires the
     PROCESS privilege.
     """
     view = "innodb_tables" if session.is_mysql_8 else "innodb_sys_tables"
@@ -155,11 +156,12 @@ def _table_id_predates_ddl(
 def _update_time_predates_ddl(
     session: Session, table: Table, timeline: DdlTimeline, point: int, *, is_untouched: bool
 ) -> bool:
-    """Tell whether the table's UPDATE_TIME is older than the DDL statement at `point`.
+    """Tell whether the table's UPDATE_TIME is older than the ALTER TABLE at index `point` of
+    `timeline`. That proves that the statement did not rebuild the table, because a rebuild resets
+    UPDATE_TIME.
 
-    A copied table would have lost that time. If `is_untouched` says that nothing has written to the
-    table since, a write in the same second as the statement also counts. MySQL 5.7 is the
-    exception, because it treats the copying as a write.
+    If nothing has written to the table since (`is_untouched`), a time in the same second counts
+    too, except on MySQL 5.7, where the rebuild itself sets UPDATE_TIME.
     """
     header = timeline.ddl[point].header
     if session.is_mysql_8:

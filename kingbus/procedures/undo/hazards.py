@@ -1,4 +1,6 @@
-"""Finds the hazards that can make an undo inexact: triggers, cascades and later transactions."""
+"""Finds the risks that `kingbus recover undo` cannot restore the data exactly: triggers, foreign
+key cascades and later transactions. The operator must accept each risk with a command-line option.
+"""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -53,8 +55,8 @@ def unread_table_hazards(unread: Mapping[Table, str]) -> Iterator[Hazard]:
 
 
 def migration_hazards(migrations: Iterable[SuspectedDataMigration]) -> Iterator[Hazard]:
-    """Yield a reason to refuse the undo for each later backfill that ran while the rows to restore
-    were missing or wrong.
+    """Yield a reason to refuse the undo for each later data migration, such as an UPDATE that
+    filled a new column, that ran while the rows to restore were deleted or had wrong values.
     """
     does = "goes on, and saves the keys of the rows that need the backfill again"
     yield from (
@@ -160,7 +162,9 @@ def _make_cascade_hazard(text: str) -> Hazard:
 def _find_cascading_foreign_keys(
     first: ForeignKey, keys: Collection[ForeignKey]
 ) -> list[ForeignKey]:
-    """Return `first` and all foreign keys below it through which an update cascades."""
+    """Return the foreign key `first`, and all foreign keys of its descendant tables to which its ON
+    UPDATE action propagates.
+    """
     reached: list[ForeignKey] = []
     ahead = [first]
     while ahead:

@@ -1,4 +1,6 @@
-"""Defines the options of an undo, and the plan that is prepared from the log."""
+"""Defines the options of `kingbus recover undo`, and the information that it gathers from the
+binlog before changing any row.
+"""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -15,8 +17,9 @@ from kingbus.statements.statement import Table
 class UndoOptions:
     """The options of `kingbus recover undo`.
 
-    `accepted_risk_options` contains the options with which the operator accepts hazards (see
-    `hazards`). `limit` is the maximum number of rows that the report lists for each table.
+    `accepted_risk_options` holds the command-line options, such as `--run-triggers`, with which the
+    operator has accepted risks. `limit` is the maximum number of rows that the report lists for
+    each table.
     """
 
     selection: TransactionSelection
@@ -47,12 +50,12 @@ class UndoPlan:
     ddl_hazards: list[hazards.Hazard] = field(default_factory=list)
     migrations: list[SuspectedDataMigration] = field(default_factory=list)
     shadow_tables: set[Table] = field(default_factory=set)
-    """The shadow tables that running online schema changes are filling with the rows of the tables
-    to undo.
+    """The temporary copies that running online schema changes, such as gh-ost, are making of the
+    tables affected by the undo.
     """
     originals: dict[Table, list[TableStructure]] = field(default_factory=dict)
-    """For each table to undo that may be a copy of another table, the definitions of the tables
-    that it may have been copied from.
+    """Maps each table that the transactions to undo may have been filling as a copy of another
+    table to the definitions of the possible original tables.
     """
     catalogue: SchemaReader | None = None
     is_written_since: Callable[[Table], bool] = lambda _: False

@@ -1,4 +1,6 @@
-"""Reads the log and the table definitions that an undo needs, before any row is compared."""
+"""Performs the first phase of `kingbus recover undo`: reads the transactions to revert from the
+relay's binlog, and the definitions of their tables from the server.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import IO
@@ -61,7 +63,10 @@ class UndoPlanner:
         self._checks = UndoSafetyChecks(session, options, report, plan)
 
     def prepare(self, history: RelayLogClient, file: IO[bytes], bar: ProgressBarUpdate) -> None:
-        """Read the selected transactions into `file`, and load the definitions of their tables."""
+        """Download the transactions to undo, and the later changes to their tables, from the relay
+        into the temporary `file`. Then read the tables' definitions from the server, and fill in
+        the undo's plan.
+        """
         session, report = self._session, self._report
         executed = session.read_executed_gtids()
         lacking = history.wait_and_get_missing_gtids(executed, is_mariadb=session.is_mariadb)
@@ -89,8 +94,8 @@ class UndoPlanner:
         report.notes += shadow_tables.exclude_shadow_tables()
         self._plan.shadow_tables = shadow_tables.shadows
         self._check_later_ddl(mistake)
-        # The table definitions are read before the last search for DDL, and again under lock, so
-        # that no DDL statement goes unnoticed.
+        # Read the table definitions now, before the final binlog search for DDL. They are read
+        # again once the tables are locked, so that no concurrent ALTER TABLE goes unnoticed.
         shapes = self._read_definitions(catalogue, list(mistake.uses))
         journals = triggers.find_ledger_tables(shapes, mistake.uses)
         report.warnings += [
@@ -163,8 +168,9 @@ class UndoPlanner:
         found: Mapping[str, FoundTransaction],
         others: GtidSet,
     ) -> None:
-        """Find the backfills and table copies that ran after the transactions to undo, and so while
-        rows were missing or wrong. Add them to the undo's plan.
+        """Find the data migrations and online schema changes that processed the affected tables
+        after the transactions to undo, while rows were deleted or had wrong values. Add them to the
+        undo's plan.
         """
         timeline, session = decoders.timeline, self._session
         columns = {work.shape.table: work.shape.columns for work in self._plan.tables}
@@ -190,8 +196,8 @@ class UndoPlanner:
             is_mariadb=session.is_mariadb,
         )
         for logged in (work.logged for work in self._plan.tables):
-            # Search for backfills only if the undo restores rows, because rows that the undo merely
-            # deletes need no backfill.
+            # Search for later data migrations only if the undo restores rows. If it merely deletes
+            # inserted rows, no migration can have missed them.
             if logged.use.kinds != {INSERT}:
                 self._plan.migrations += finder.find(logged.course, found[logged.use.gtids[0]])
                 self._plan.migrations += check_swapped_table_copies(
@@ -199,8 +205,8 @@ class UndoPlanner:
                 )
 
     def prepare_last_transactions(self, mistake: UnwantedTransactions) -> None:
-        """Prepare to undo the server's last transactions, which exist only in its own binary
-        log.
+        """Prepare to undo a former source's last transactions (`mistake`), which never reached the
+        relay and were read from that server's own binlog.
         """
         session = self._session
         catalogue = SchemaReader(
@@ -250,8 +256,8 @@ class UndoPlanner:
         return decoders
 
     def _check_later_ddl(self, mistake: UnwantedTransactions) -> None:
-        """Refuse the undo if the text of later DDL shows that it may have changed a table's
-        rows.
+        """Raise UndoRefusedError if a later DDL statement, such as TRUNCATE, may have changed the
+        rows of a table that the undo must restore.
         """
         for use in mistake.uses.values():
             for point, name in use.names_by_ddl_position.items():
@@ -316,8 +322,8 @@ class UndoPlanner:
     def _read_definitions(
         self, catalogue: SchemaReader, tables: Sequence[Table]
     ) -> list[TableStructure]:
-        """Read the table definitions, and check the user's privileges on all tables except
-        sequences.
+        """Read the definitions of the `tables` to undo, omitting MariaDB sequences, and check that
+        the MySQL user has the privileges to change those tables.
         """
         try:
             shapes = list(filter(None, map(catalogue.read_undoable_table, tables)))
@@ -341,9 +347,10 @@ class UndoPlanner:
             self._report.warnings.append(f"{text} ({hint})")
 
     def _is_table_created_after(self, table: Table, moment: float) -> bool:
-        """Tell whether the server reports that the table was created or rebuilt after `moment`.
+        """Tell whether information_schema shows that the table was created or rebuilt after the
+        Unix time `moment`.
 
-        The server is asked because the log lacks DDL that ran with sql_log_bin off.
+        This detects DDL that is missing from the binlog because it ran with sql_log_bin off.
         """
         return bool(
             self._session.query_rows(
@@ -412,8 +419,9 @@ def _check_no_recent_ddl(
 def _find_altered_parent_tables(
     shapes: Iterable[TableStructure], mistake: UnwantedTransactions
 ) -> Iterator[tuple[Table, str]]:
-    """Yield the parent tables whose rows may have changed without row events, each with the
-    reason.
+    """Yield the foreign key parent tables of the tables to undo that later DDL has created or may
+    have changed without row events, each with the reason. The undo cannot track the keys of such
+    parents.
     """
     timeline = mistake.timeline
     for key in (key for shape in shapes for key in shape.foreign_keys_to_parents):

@@ -1,8 +1,9 @@
-"""Predicts, for a dry run, which keys and constraints an undo would violate.
+"""Predicts, in a dry run of `kingbus recover undo`, which keys and constraints the undo would
+violate.
 
-After an undo, a table has its current rows, minus the rows that the plan replaces, plus the
-restored rows. A temporary table, called the balance, stores that difference for the columns of a
-foreign key.
+After the undo, a table would have its current rows, minus the rows that the undo removes, plus the
+rows that it restores. For the columns of a foreign key, that difference is kept in a temporary
+table, so that the real table is not changed.
 """
 
 # ruff: noqa: S608 - names are quoted
@@ -57,8 +58,9 @@ class DryRunConstraintChecker:
 
         The report counts these rows as changed. Return whether any were found.
         """
-        # Skip the parent rows that are still referenced first, because keeping a parent row may
-        # prevent orphaned child rows.
+        # First exclude from the undo the parent rows that it would delete although child rows refer
+        # to them. Keeping those parents may mean that restored child rows are not orphaned after
+        # all.
         for mark, find in (
             (SkipReason.NEEDED, self._rows_with_children),
             (SkipReason.ORPHANED, self._rows_without_parent),
@@ -101,8 +103,9 @@ class DryRunConstraintChecker:
                     )
 
     def _validate_restored_rows(self, work: TableUndo) -> None:
-        """Insert the restored rows into an empty copy of their table, so that the server validates
-        them.
+        """In a dry run, insert the rows that the undo would restore into an empty temporary copy of
+        their table, so that the server checks their constraints. Raises UndoRefusedError on a
+        violation.
         """
         session, table = self._session, work.shape.table
         work.verify_copied_values()
@@ -118,8 +121,9 @@ class DryRunConstraintChecker:
             )
             return
         error = self._insert_rows_into_copy(work, copy)
-        # Retry without the rows that applications wrote during the dry run. Each statement has its
-        # own snapshot, so the conflicting rows may never have existed together.
+        # After a constraint error, retry without the rows that applications wrote during the dry
+        # run. Each statement reads its own snapshot, so the conflicting values may never have
+        # existed at the same time.
         if error and (count := work.drop_rows_written_meanwhile()):
             self.unchecked.append(
                 f"the constraints of {table} for {format_row_count(count)} that other sessions "
@@ -129,7 +133,8 @@ class DryRunConstraintChecker:
         if error is None:
             return
         reason = str(error)
-        # MySQL renames the constraints in a copied table, so restore their names.
+        # MySQL gives the CHECK constraints of the temporary copy new names, so put the real table's
+        # constraint names into the error message.
         if error.code == _CHECK_VIOLATED_ERROR_CODE:
             names = self._read_check_constraints(quote_table_name(table))
             for condition, given in self._read_check_constraints(copy).items():
@@ -222,10 +227,11 @@ class DryRunConstraintChecker:
     def _query_child_rows_with_timeout(
         self, work: TableUndo, key: ForeignKey, query: str
     ) -> Iterator[tuple[Any, ...]]:
-        """Run a query that counts child rows, and record the foreign key as unchecked if it times
-        out.
+        """In a dry run, run a query that counts the child rows of the foreign key `key`, and yield
+        its results.
 
-        A few parent rows may have millions of children.
+        If the query times out, as it may when a parent has millions of children, report the foreign
+        key as unchecked.
         """
         for part in work.stage.split_by_row_ranges(query):
             if (rows := self._session.query_with_time_limit(part)) is None:
@@ -239,11 +245,11 @@ class DryRunConstraintChecker:
         self._broken = self._broken or f"a row of {table} ({row}) {what}"
 
     def _can_check_key(self, key: ForeignKey, *, is_mended: bool) -> bool:
-        """Tell whether a dry run can check the foreign key, and otherwise record the key as
-        unchecked.
+        """Tell whether a dry run can predict violations of the foreign key `key`. If not, add the
+        key to the list `unchecked`.
 
-        The check is impossible if triggers or cascades may satisfy the key, or if the server
-        computes the key's values.
+        Prediction is impossible if a trigger or cascade may fix the violation (`is_mended`), or if
+        the key has generated columns.
         """
         child = self._works.get(key.child)
         if not is_mended and (child is None or child.logged.places.keys() >= set(key.columns)):
@@ -274,8 +280,9 @@ class DryRunConstraintChecker:
             return now
         places = [work.logged.places[name] for name in names]
         columns = [f"c{at}" for at in places]
-        # Create one temporary table for the parent side of a foreign key and another for the child
-        # side, because a query can open a temporary table only once.
+        # Keep the undo's added and removed key values in separate temporary tables for the parent
+        # and the child side of a foreign key, because MySQL cannot open a temporary table twice in
+        # one query.
         side = table, names, is_parent
         if side not in self._balances:
             name = quote_qualified_name(

@@ -1,4 +1,6 @@
-"""Defines the report of an undo. The fields are the keys that `--json` prints."""
+"""Defines the report that `kingbus recover undo` prints. The field names are the keys of its
+`--json` output.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -22,12 +24,14 @@ class TableReport:
     undone: int = 0
     rows: list[dict[str, str]] = field(default_factory=list)
     written_since: int = 0
-    """The number of rows that are undone although later transactions updated their other
-    columns.
+    """The number of rows that the undo restores although later transactions have updated other
+    columns of those rows.
     """
     written_keys: list[str] = field(default_factory=list)
     inserted_since: int = 0
-    """The number of rows that later transactions have inserted. The undo keeps these rows."""
+    """The number of rows that were inserted into this table after the transactions to undo. The
+    undo keeps these rows.
+    """
     inserted_keys: list[str] = field(default_factory=list)
 
 
@@ -50,7 +54,9 @@ class UndoReport:
     """
     notes: list[str] = field(default_factory=list)
     unchecked: list[str] = field(default_factory=list)
-    """Descriptions of the checks that a dry run could not make."""
+    """Descriptions of the constraints and triggers that a dry run of the undo could not check, and
+    that may still make the real undo fail.
+    """
     rows_to_lock: int | None = None
     """The number of rows that the undo will lock when it is really applied. Only a dry run sets
     this number.
@@ -58,12 +64,12 @@ class UndoReport:
     refused: str | None = None
     instead: str | None = None
     skipped_file: str | None = None
-    """The path of the file that lists the rows which the undo skipped, with their values from
-    before the mistake.
+    """The path of a file that lists the rows which the undo did not restore, with the values that
+    they had before the unwanted transactions.
     """
     backfill_file: str | None = None
-    """The path of the file that lists the keys of restored rows which later backfills or bulk
-    updates have missed.
+    """The path of a file with the keys of the restored rows that a later data migration or bulk
+    update missed, so that the operator can update those rows by hand.
     """
 
     @property
@@ -74,8 +80,8 @@ class UndoReport:
     def rows_changed_since_count(self) -> int:
         """The number of rows that have changed again since the transactions to undo.
 
-        Rows that already have their former values count too, since that may be chance, unless all
-        rows are already undone.
+        Rows that already have their former values are counted too, because that may be a
+        coincidence, unless the undo has nothing left to change.
         """
         return sum(
             each.changed + (each.undone if self.planned_row_count else 0) for each in self.tables

@@ -1,4 +1,4 @@
-"""The privileges that an undo needs at the source."""
+"""Lists the MySQL privileges that `kingbus recover undo` needs on the source server."""
 
 from dataclasses import replace
 from typing import Final

@@ -1,7 +1,7 @@
-"""Distinguishes a rotated table from a table that was renamed, recreated and copied back.
+"""Checks a table to undo that was later renamed and replaced by a new table with its old name.
 
-Both operations log the same DDL. If the rows were copied back, an undo in the renamed table would
-miss the table that the application uses.
+The DDL looks the same whether the table was archived or its rows were copied into the new table. If
+they were copied, an undo in the renamed table would miss the table that the application uses.
 """
 # ruff: noqa: S608 - the names are quoted
 
@@ -48,9 +48,10 @@ def check_table_rotation(
 def _tables_may_share_rows(
     session: Session, catalogue: SchemaReader, old: TableStructure, new: Table
 ) -> bool:
-    """Tell whether a sample of the new table's rows resembles rows of the old table.
+    """Tell whether the rows of the table `old` may have been copied into the table `new`, by
+    looking up a sample of the new table's rows in the old table.
 
-    Equal keys are not enough, because a new table numbers its rows from 1 again.
+    Equal keys alone are no evidence, because AUTO_INCREMENT starts at 1 again in a new table.
     """
     common = {it.name.lower() for it in catalogue.read_column_definitions(new) if not it.is_hidden}
     common &= {it.name.lower() for it in old.columns}
@@ -61,7 +62,8 @@ def _tables_may_share_rows(
     alike = [
         f"(CAST(o.{it} AS BINARY) <=> CAST(n.{it} AS BINARY))" for it in names if it not in key
     ]
-    # Most columns must match, not all: the copy or the application may have changed some values.
+    # Treat two rows with the same key as copies if most of their other columns match, because the
+    # copying or the application may have changed some values.
     if key and alike:
         alike = [f"{' + '.join(alike)} > {len(alike) // 2}"]
     condition = " AND ".join([*(f"o.{it} = n.{it}" for it in key), *alike])

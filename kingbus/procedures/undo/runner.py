@@ -1,6 +1,8 @@
-"""Runs the steps of an undo: read, check, compare, change, verify, and commit once.
+"""Runs `kingbus recover undo`: reads the transactions to revert, compares their rows with the
+current tables, restores the rows, verifies the result, and commits everything in one transaction.
 
-A dry run compares rows without locking them, and predicts the later steps with read-only queries.
+A dry run compares the rows without locking them, and predicts the outcome without changing the real
+tables.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -50,9 +52,10 @@ _FOREIGN_KEY_PASSES_MAX: Final = 20
 
 
 class Undo:
-    """One run of an undo, which fills in the report as it proceeds.
+    """Reverts the row changes of selected transactions on a database server, and records the
+    results in `report`.
 
-    After an error the caller must close the session, which rolls the transaction back.
+    After an error the caller must close the session, which rolls back any changes.
     """
 
     def __init__(
@@ -78,9 +81,9 @@ class Undo:
         try:
             self._preparation.prepare(history, file, bar)
         except NoRowImagesError as error:
-            # Check whether a table is system-versioned, to give a more precise error. MariaDB logs
-            # statements instead of rows for transaction-versioned tables, whatever the binlog
-            # format.
+            # The transactions have no row events. If a table is system-versioned, report that
+            # instead, because MariaDB logs changes to transaction-versioned tables as statements
+            # whatever the binlog_format.
             catalogue = self._read_catalogue()
             for table in error.tables:
                 catalogue.check_not_system_versioned(table)
@@ -90,10 +93,12 @@ class Undo:
         self._preparation.prepare_last_transactions(mistake)
 
     def run(self, bar: ProgressBarUpdate) -> None:
-        """Perform the undo, or only report its effects if the option `applies` is false."""
+        """Revert the selected transactions, or only report the expected effects if this is a dry
+        run.
+        """
         report, migrations = self._report, self._plan.migrations
-        # Save the keys of the rows that need a backfill now, so that no row is locked while the
-        # file is written.
+        # Write the file of restored rows that a later data migration missed before the undo begins,
+        # so that no row locks are held while the file is written.
         if migrations:
             rows = (
                 list_rows_needing_backfill(work.shape, migrations, work.logged.former_rows())
@@ -161,10 +166,10 @@ class Undo:
         return [parent for work in self._plan.tables for parent in work.logged.parents]
 
     def _perform_dry_run(self, bar: ProgressBarUpdate) -> None:
-        """Perform a dry run.
+        """Predict which rows the undo would restore or skip, and which constraints it would
+        violate, without changing the real tables.
 
-        The dry run begins no transaction, because a transaction would hold the tables' metadata
-        locks until it ends.
+        No transaction is begun, because it would hold the tables' metadata locks until it ends.
         """
         report, tables = self._report, self._plan.tables
         warnings = list(report.warnings)
@@ -211,11 +216,11 @@ class Undo:
             self._commit_undo()
 
     def _skip_foreign_key_conflicts(self) -> bool:
-        """Roll back, and skip the rows that have gained child rows or lost their parent row.
+        """After the undo's changes have violated a foreign key, roll back and exclude the offending
+        rows: deleted rows that have gained children, and restored rows whose parent is gone.
 
-        Return False, without a rollback, if there are no such rows. They can be found only after
-        the changes have been made. The caller must try again, because a row that is kept may need
-        its own parent, and a row that is not restored leaves its children without a parent.
+        Return False, without a rollback, if no row can be excluded. Otherwise the caller must retry
+        the undo, and excluding these rows may cause further violations.
         """
         if (
             self._plan.undoes_latest_transactions
@@ -223,8 +228,9 @@ class Undo:
             or self._checks.describe_rollback_risk()
         ):
             return False
-        # Skip the parent rows that are still referenced first, because keeping a parent row may
-        # prevent orphaned child rows.
+        # First exclude from the undo the parent rows that it would delete although child rows refer
+        # to them. Keeping those parents may mean that restored child rows are not orphaned after
+        # all.
         for mark in (SkipReason.NEEDED, SkipReason.ORPHANED):
             tied = {work: work.find_foreign_key_conflicts(mark) for work in self._plan.tables}
             if any(tied.values()):
@@ -247,8 +253,9 @@ class Undo:
         self._checks.refuse_if_unsafe()
 
     def _change_and_verify_rows(self, bar: ProgressBarUpdate) -> None:
-        # Foreign key checks are disabled because no order of tables satisfies circular keys, and
-        # because no key may cascade by accident.
+        # Disable foreign key checks while restoring rows, because circular foreign keys allow no
+        # valid order of tables, and the undo's statements must not cascade. The keys are verified
+        # afterwards.
         self._session.run("SET foreign_key_checks = 0")
         self._is_changed = False
         works = {work.shape.table: work for work in reversed(self._plan.tables)}
@@ -277,7 +284,8 @@ class Undo:
                 )
 
     def _apply_row_changes(self, ordered: Sequence[TableUndo], bar: ProgressBarUpdate) -> None:
-        # Use the server's time zone, because a trigger may choose the row to write by a local date.
+        # Switch from UTC to the server's time zone while restoring rows, because triggers and
+        # generated columns may depend on the local date.
         if self._plan.triggers_may_write_rows or any(work.computes_local_times for work in ordered):
             self._session.run(SET_SERVER_TIME_ZONE_SQL)
         try:
@@ -285,8 +293,8 @@ class Undo:
                 work.apply(is_disturbed=self._plan.triggers_may_write_rows)
                 if work.shape.triggers or self._plan.triggers_may_write_rows:
                     work.correct_trigger_changes()
-            # Correct all tables once more, because a trigger may have written to a table that was
-            # already undone.
+            # Repair the restored rows of all tables once more, because a trigger of a table that
+            # was undone later may have overwritten them.
             if self._plan.triggers_may_write_rows:
                 for work in ordered:
                     work.correct_trigger_changes()

@@ -1,6 +1,6 @@
-"""Provides the database connection of an undo.
+"""Provides the MySQL connection over which `kingbus recover undo` restores rows.
 
-The connection is never reopened, because its transaction would be lost.
+A lost connection is never reopened, because the undo's open transaction would be lost with it.
 """
 
 import re
@@ -51,8 +51,8 @@ _STRING_LITERAL_PATTERN: Final = re.compile(r"(?:_(\w+) ?)?([Xx]?)'([^']*)'")
 
 
 class Session:
-    """The connection of an undo to the target server. All methods block and may raise
-    ServerError.
+    """The MySQL connection over which `kingbus recover undo` compares and restores rows. All
+    methods block and may raise ServerError.
     """
 
     def __init__(
@@ -93,7 +93,8 @@ class Session:
         self.run(
             *SESSION_SETUP_STATEMENTS,
             f"SET lock_wait_timeout = 60, wait_timeout = {_ANSWER_SECONDS_MAX}",
-            # An undo writes like an application, so making the server read-only must stop it too.
+            # Make this session inherit the server's global read-only transaction mode, so that
+            # making the server read-only stops an undo just as it stops applications.
             f"SET SESSION {read_only} = @@GLOBAL.{read_only}",
         )
 
@@ -111,10 +112,10 @@ class Session:
             return client.rows(query, arguments)
 
     def query_with_time_limit(self, query: str) -> list[tuple[Any, ...]] | None:
-        """Run a SELECT with a time limit, and return its rows, or None if it times out.
+        """Run a SELECT with a short time limit, and return its rows, or None if it times out.
 
-        An ALTER TABLE would wait for a long query, and all writers would queue behind the ALTER
-        TABLE.
+        The limit protects production traffic: a concurrent ALTER TABLE would wait for a long query,
+        and all writers would queue behind the ALTER TABLE.
         """
         if self.is_mariadb:
             query = f"SET STATEMENT max_statement_time = {_DRY_RUN_QUERY_SECONDS_MAX} FOR {query}"
@@ -149,8 +150,8 @@ class Session:
         """Run statements with NOW() set to the Unix time `moment`, or to the real time if `moment`
         is 0.
         """
-        # `timestamp` is a double, which MySQL rounds to microseconds and MariaDB truncates. The
-        # extra digit makes both give the same result.
+        # The session variable `timestamp` is a double, which MySQL rounds to microseconds and
+        # MariaDB truncates. Appending the digit 3 makes both arrive at the intended microsecond.
         self.run(f"SET timestamp = {moment:.6f}3" if moment else "SET timestamp = DEFAULT")
         try:
             self.run(*statements)
@@ -162,7 +163,9 @@ class Session:
             return client.grants()
 
     def require(self, needs: PrivilegeNeeds, tables: Collection[Table] = ()) -> None:
-        """Raise KingbusError if the user lacks a privilege."""
+        """Raise KingbusError if the MySQL user lacks any of the privileges `needs`. Table
+        privileges are checked on `tables`.
+        """
         with self._exclusive_client() as client:
             client.require_privileges(needs, tables=tables, is_logged=True)
 
@@ -183,10 +186,11 @@ class Session:
     def insert_rows_in_batches(
         self, inserts: Mapping[str, str], rows: Iterable[tuple[str, str]]
     ) -> int:
-        """Insert rows in batches, and return the number of inserted rows.
+        """Insert rows with multi-row INSERT statements, and return the number of inserted rows.
 
-        Each row is a pair of a key of `inserts` and the row's SQL values. The next statement is
-        built while the server executes the previous statement.
+        `inserts` maps a table alias to the start of its INSERT statement, and each item of `rows`
+        is an alias and one row's SQL values. The next statement is built while the server executes
+        the previous one.
         """
         count = 0
         running: Future[int] | None = None
@@ -221,13 +225,15 @@ class Session:
                 self.run(SET_STRICT_MODE_SQL)
 
     def _send_as_variable(self, literal: re.Match[str]) -> str:
-        """Send a long literal to a user variable in pieces, and return the SQL that replaces the
-        literal.
+        """Store a long string literal in a MySQL user variable, sending it in several chunks, and
+        return the SQL expression to use in its place.
 
-        In hexadecimal a value has twice its size, so it may exceed max_allowed_packet.
+        This is needed because a value doubles in size when written in hexadecimal, and may then
+        exceed max_allowed_packet.
         """
         charset, is_hex, digits = literal.groups()
-        # Binary values inside JSON stay literals, because a variable would get another JSON type.
+        # Leave short literals as they are, and also binary values inside a JSON document, because a
+        # user variable would give those a different JSON type.
         if len(digits) < 1024 or charset == "binary":
             return literal[0]
         if not is_hex:

@@ -1,8 +1,8 @@
-"""Excludes from an undo the shadow tables that online schema changes fill and then swap in.
+"""Excludes from `kingbus recover undo` the temporary table copies (shadow tables) that online
+schema change tools such as gh-ost fill and then swap in.
 
-Triggers or a binlog reader repeat every change in the shadow table, so they repeat the undo too.
-Undoing the shadow table's own row events would permanently remove rows that the tool has already
-copied.
+The tool repeats every change of the original table in the copy, including the undo's changes.
+Undoing the copy's own row events would permanently remove rows that the tool has already copied.
 """
 
 from collections.abc import Iterator
@@ -26,19 +26,20 @@ at least this many characters.
 
 
 class ShadowTables:
-    """Finds the shadow tables of online schema changes (such as gh-ost's copy) that an undo must
-    not change directly.
+    """Finds the temporary table copies (shadow tables) made by online schema change tools such as
+    gh-ost, which an undo must not change directly.
 
-    These are the copies of the tables to undo, and those tables to undo that are such copies
-    themselves. The methods raise UndoRefusedError if an undo would be unsafe.
+    They include copies of the tables that the undo restores, and tables changed by the selected
+    transactions that are themselves such copies. The methods raise UndoRefusedError if an undo
+    would be unsafe.
     """
 
     def __init__(
         self, mistake: UnwantedTransactions, catalogue: SchemaReader, ask: QueryFunction
     ) -> None:
         self.shadows: set[Table] = set()
-        """The shadow tables of online schema changes that were found for the tables to undo.
-        `exclude_shadow_tables` fills this set.
+        """The temporary copies that online schema change tools have made of the tables affected by
+        the undo. `exclude_shadow_tables` fills this set.
         """
         self._mistake = mistake
         self._uses = mistake.uses
@@ -119,9 +120,11 @@ class ShadowTables:
                         yield shadow, table
 
     def _is_only_named_like_shadow(self, shadow: Table, table: Table) -> bool:
-        """Tell whether `shadow` is an ordinary table that is merely named like a shadow of `table`.
+        """Tell whether `shadow` is an ordinary table that is merely named like an online schema
+        change's copy of `table`.
 
-        That is the case if one transaction changed both tables although `table` has no trigger.
+        That is so if one transaction changed both tables although `table` has no trigger, because a
+        tool without triggers writes its copy in separate transactions.
         """
         return (
             {shadow, table} <= self._present
@@ -179,9 +182,11 @@ class ShadowTables:
         return {ROW_EVENTS[event[EVENT_TYPE_OFFSET]] for run in apart for event in run.events}
 
     def _check_swaps_ended(self) -> None:
-        """Refuse the undo while an online schema change is in the middle of swapping its tables.
+        """Raise UndoRefusedError if an online schema change is in the middle of replacing an
+        affected table with its copy.
 
-        A swap may take two renames, and foreign keys point to the old table at first.
+        The replacement may take two RENAME statements, and foreign keys refer to the old table
+        until the tool has rebuilt them.
         """
         timeline = self._timeline
         for name in {
@@ -207,8 +212,8 @@ class ShadowTables:
                 )
 
     def _check_replacement_tables(self) -> None:
-        """Refuse the undo if a table to undo has since lost its name to another table, which
-        triggers may have filled as its copy during an online schema change.
+        """Raise UndoRefusedError if an affected table has since been renamed and replaced by a
+        table that an online schema change may have filled through triggers.
         """
         for table, use in self._uses.items():
             for name in set(use.names_by_ddl_position.values()) - {table}:
@@ -228,10 +233,11 @@ class ShadowTables:
         )
 
     def _check_unique_keys(self, shadow: Table, table: Table) -> None:
-        """Refuse the undo if the shadow table has a unique key that the original table lacks.
+        """Raise UndoRefusedError if `shadow`, an online schema change's copy of `table`, has a
+        unique key that `table` lacks.
 
-        Online schema change tools write with REPLACE and INSERT IGNORE, which drop duplicates
-        silently.
+        Such tools write with REPLACE and INSERT IGNORE, so restored rows that violate the new key
+        would be dropped silently.
         """
         if not self._change_kinds_of_table(table) & {DELETE, UPDATE} or shadow.name.endswith(
             _GH_OST_PROGRESS_SUFFIX
@@ -250,8 +256,8 @@ class ShadowTables:
                 )
 
     def _check_hidden_triggers(self) -> None:
-        """Refuse the undo if triggers that the user cannot see may copy rows into a similar
-        table.
+        """Raise UndoRefusedError if two tables to undo look like an original and its
+        trigger-maintained copy, but the MySQL user lacks the TRIGGER privilege to check.
         """
         tables = [table for table in self._uses if table in self._present]
         for table in tables:

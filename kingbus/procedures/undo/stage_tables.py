@@ -1,6 +1,8 @@
-"""Defines temporary tables that copy only the column types of a real table.
+"""Builds CREATE TEMPORARY TABLE statements for the tables in which an undo holds row images, with
+the same column types as the real table.
 
-CREATE TABLE ... SELECT would also copy the defaults, which may refer to other columns.
+CREATE TABLE ... SELECT is avoided because it also copies defaults, which may refer to other
+columns.
 """
 
 # ruff: noqa: S608 - names are quoted, and types are the server's own text
@@ -22,9 +24,11 @@ _UNKNOWN_COLUMN_ERROR_CODE: Final = 1054
 
 
 class TemporaryTableDdlBuilder:
-    """Builds the CREATE statements for the temporary tables of one table's undo.
+    """Builds the CREATE statements for the temporary tables that hold one table's row images during
+    an undo.
 
-    It starts with plain definitions, and falls back to workarounds if the server rejects them.
+    If the server rejects the plain definitions, for example as too wide, `work_around_error`
+    switches to alternatives.
     """
 
     def __init__(self, logged: TableChangeDecoder, number: int) -> None:
@@ -39,8 +43,9 @@ class TemporaryTableDdlBuilder:
         self._bare = quote_qualified_name(logged.shape.table.schema, f"#kingbus_o{number}")
 
     def work_around_error(self, code: int) -> bool:
-        """Switch to table definitions that avoid the server error `code`; return False if none
-        do.
+        """After the server rejected a CREATE TEMPORARY TABLE with the error `code`, switch to
+        definitions that avoid the error, for example by splitting a wide table in two. Return False
+        if no workaround is left.
         """
         if code in _TABLE_TOO_WIDE_ERROR_CODES and not self.is_wide:
             self.is_wide = True
@@ -51,8 +56,9 @@ class TemporaryTableDdlBuilder:
         return True
 
     def create_defaultless_copy_sql(self) -> Iterator[str]:
-        """Yield SQL that creates an empty copy of the table without defaults, if such a copy is
-        needed.
+        """Yield SQL that creates an empty temporary copy of the real table, from which column types
+        can be copied without defaults that refer to other columns. Yield nothing unless such a
+        default has caused an error.
         """
         if self._model == self._bare:
             columns = ", ".join(map(quote_qualified_name, self._defined))
@@ -69,10 +75,10 @@ class TemporaryTableDdlBuilder:
                 )
 
     def create(self, name: str, own: str, places: Iterable[int]) -> str:
-        """Build a CREATE TEMPORARY TABLE statement with a column `cN` for each column index N in
-        `places`.
+        """Build the CREATE TEMPORARY TABLE statement for the table `name`. For each index N in
+        `places`, it gets a column `cN` with the type of the real table's column N.
 
-        `own` contains the table's other definitions, which must include the row number `n`.
+        `own` is the SQL for its other columns and keys, which must include the row number `n`.
         """
         logged, columns, copied = self._logged, [own], []
         for at in places:
@@ -95,14 +101,15 @@ class TemporaryTableDdlBuilder:
         )
         if not copied:
             return create
-        # Copy the column types through a LEFT JOIN, which makes the copied columns nullable.
+        # Copy the ENUM and SET column types with CREATE TABLE ... SELECT, and use a LEFT JOIN so
+        # that the new columns are nullable.
         rows = f"(SELECT 1) one LEFT JOIN {self._model} t"
         return f"{create} SELECT 0 AS n, {', '.join(copied)} FROM {rows} ON FALSE LIMIT 0"
 
 
 def _members_may_be_misreported(column: ColumnDefinition) -> bool:
-    """Tell whether information_schema may misreport an ENUM or SET, by showing `?` for emoji or
-    bytes.
+    """Tell whether information_schema may show the members of this ENUM or SET column incorrectly.
+    It prints `?` for emoji and for binary bytes.
     """
     return column.type in {"enum", "set"} and (
         "?" in column.declared_type or column.charset == "binary"

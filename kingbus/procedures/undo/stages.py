@@ -26,11 +26,11 @@ from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import DELETE, INSERT, UPDATE
 
 _KEPT, _PUT_BACK, _CLOCK = "012"
-"""These codes say for each column of an updated row whether the undo keeps its value or restores
-the former value.
+"""The codes in the per-row column mask of an undo, one character for each column of an updated row:
+0 keeps the current value, and 1 restores the former value.
 
-The third code is for a timestamp column such as one with ON UPDATE CURRENT_TIMESTAMP, which is
-restored only if it has not changed since the transactions to undo.
+2 marks a column such as updated_at, which is restored only if it has not changed since the
+transactions to undo.
 """
 _TEMPORARY_TABLE_ALIASES: Final = (*"plfwhmd", "l2", "f2", "w2")
 _LOCK_FIRST_ROW: Final = "LIMIT 1 LOCK IN SHARE MODE"
@@ -40,9 +40,8 @@ would.
 DATE_TIME_COLUMN_TYPES: Final = frozenset({"datetime", "timestamp", "date"})
 """The column types to which a trigger may assign NOW()."""
 SET_SERVER_TIME_ZONE_SQL: Final = "SET time_zone = @@GLOBAL.time_zone"
-"""The statement that selects the applications' time zone, for values that the server computes.
-
-Literals and comparisons need UTC instead.
+"""The SQL that switches the undo's session to the server's global time zone, so that triggers and
+generated columns compute the same values as for applications. The session otherwise uses UTC.
 """
 SET_UTC_TIME_ZONE_SQL: Final = "SET time_zone = '+00:00'"
 _ROW_RANGE_PLACEHOLDER: Final = "p.n >= 0"
@@ -63,7 +62,9 @@ _BINARY_TYPE_KEYWORDS: Final = (
 
 
 class SkipReason(IntEnum):
-    """The reason why an undo skips a row."""
+    """The reason why `kingbus recover undo` leaves a row as it is instead of restoring it, for
+    example because the row has changed again since.
+    """
 
     UNDONE = 1
     CHANGED = 2
@@ -80,10 +81,11 @@ class SkipReason(IntEnum):
 
 
 class UndoSqlBuilder:
-    """Builds the SQL statements that compare and undo the rows of one table.
+    """Builds the SQL with which `kingbus recover undo` loads one table's row images into temporary
+    tables, compares them with the real table, and restores the rows.
 
-    The methods below `temporary_rows_for_change` depend on the rows that
-    `temporary_rows_for_change` has seen, so load the rows first.
+    Pass all row changes to `temporary_rows_for_change` first, because the other statements depend
+    on which columns have changed.
     """
 
     def __init__(self, logged: TableChangeDecoder, number: int) -> None:
@@ -134,8 +136,8 @@ class UndoSqlBuilder:
         )
 
     def insert_prefixes_by_alias(self) -> dict[str, str]:
-        """Return the start of an INSERT for each temporary table, to which
-        `Session.insert_rows_in_batches` appends rows.
+        """Map the alias of each temporary table that holds the rows to undo to the start of its
+        INSERT statement, to which `Session.insert_rows_in_batches` appends the values.
         """
         return {
             alias: self.insert_prefix_sql(alias)
@@ -143,7 +145,9 @@ class UndoSqlBuilder:
         }
 
     def insert_prefix_sql(self, alias: str) -> str:
-        """Build the start of an INSERT into all columns of the table with this alias."""
+        """Build the `INSERT INTO table (columns)` part of a statement, for the real table if
+        `alias` is "t", and otherwise for the undo's temporary table with that alias.
+        """
         if alias == "t":
             columns = ", ".join(self._columns[at].quoted for at in self._written)
             return f"INSERT INTO {self._names['t']} ({columns})"
@@ -155,8 +159,9 @@ class UndoSqlBuilder:
     def temporary_rows_for_change(
         self, number: int, change: NetRowChange
     ) -> Iterator[tuple[str, str]]:
-        """Yield the alias of each temporary table that gets a row for this change, with the row's
-        values.
+        """Convert one row change to undo into rows for the undo's temporary tables, which hold the
+        planned action and the old and new values under the row number `number`. Yield each table's
+        alias with the SQL values to insert.
         """
         former, left = change.before_image, change.after_image
         kind, mask = INSERT if former else DELETE, ""
@@ -213,16 +218,17 @@ class UndoSqlBuilder:
             yield from self._compare_by_key(lock)
             return
         for alias in "lw":
-            # Store one checksum for each group of identical rows, because joining identical rows to
-            # each other would square their number.
+            # In a table without a key, store only one checksum for each set of identical rows,
+            # because joining N identical rows with each other would produce N squared results.
             yield (
                 f"{self.insert_prefix_sql('d')} SELECT p.n, {self._row_checksum_sql(alias)}"
                 f" FROM {self._from_tables_sql('p' + alias)} WHERE p.model = p.n"
             )
 
     def keyless_scan_queries(self, lock: str) -> Iterator[str]:
-        """Yield the queries that find the rows to skip in a table without a key. Each scans the
-        table.
+        """For a table without a unique key, yield queries for the rows that the undo must skip,
+        because the table does not have the expected number of identical copies. Each query scans
+        the table.
         """
         for alias, expected, undone in (("l", "p.copies", "0"), ("w", "0", "p.copies")):
             yield (
@@ -232,10 +238,12 @@ class UndoSqlBuilder:
             )
 
     def compute_restored_rows_sql(self, written: Iterable[ForeignKey]) -> Iterator[str]:
-        """Yield SQL that computes the rows to restore, after marking as skipped the rows whose
-        later changes show only in the binlog and not in their current values.
+        """Yield SQL that computes, in a temporary table, the complete rows as they should be after
+        the undo.
 
-        `written` lists the foreign keys of child tables that were written since the mistake.
+        The SQL first excludes rows that look unchanged although the binlog shows later changes.
+        `written` lists the foreign keys of the child tables that were written after the
+        transactions to undo.
         """
         yield self.unplan_skipped_rows_sql()
         for fate, mark in (
@@ -288,8 +296,9 @@ class UndoSqlBuilder:
             f" WHERE {_ROW_RANGE_PLACEHOLDER} AND "
             f"{self._columns_identical_sql('t', 'w', self._known)}{lock}"
         )
-        # Count a missing row as deleted only if the binlog shows a DELETE, because otherwise a
-        # cascade or a trigger may have changed the row's key.
+        # If a row that the undo should delete is missing, treat it as already deleted only if the
+        # binlog shows a later change of it or was not read. Otherwise a cascade or trigger may have
+        # changed the row's key.
         unexplained = SkipReason.GONE if self._logged.is_followed else SkipReason.UNDONE
         yield (
             f"{mark} IF({absent}, IF(p.fate, {SkipReason.UNDONE}, {unexplained}), "
@@ -346,8 +355,9 @@ class UndoSqlBuilder:
                     f"{_writes_any_column(places)} GROUP BY p.n HAVING "
                     f"COUNT(h.n) = 0{lock}"
                 )
-                # If several rows to restore have the same unique value, skip the oldest. This
-                # happens when a job has deleted a row, and later also the row that replaced it.
+                # If several rows to restore have the same value in a unique key, skip the oldest.
+                # This happens when the transactions to undo deleted a row, and later also deleted
+                # the row that replaced it.
                 if len(self._logged.use.gtids) > 1 and not set(places) >= set(self._key):
                     given = " AND ".join(
                         f"NOT {self._qualified_column_sql('w', at)} <=> NULL" for at in places
@@ -370,8 +380,8 @@ class UndoSqlBuilder:
         return f"SELECT kind, COUNT(*) FROM {self._from_tables_sql('p')} GROUP BY kind"
 
     def splits_tied_rows_query(self) -> str:
-        """Build a query that tells whether the undo would skip some, but not all, of the rows that
-        took each other's keys. Undoing only some of them would lose or duplicate rows.
+        """Build a query that tells whether the undo would restore only some of a set of rows whose
+        primary key values were swapped or passed between them. That would lose or duplicate rows.
         """
         return (
             f"SELECT COUNT(*) NOT IN (0, {self._tied}) FROM {self._from_tables_sql('p')} WHERE tied"
@@ -410,10 +420,9 @@ class UndoSqlBuilder:
         )
 
     def label_row_values_sql(self, literals: Sequence[str]) -> str:
-        """Build a query that formats a row for the report, from the literals of its identifying
-        columns.
-
-        Use it for rows that are not in any temporary table.
+        """Build a query that formats a row's key as `name=value` text for the undo's report, from
+        the SQL `literals` of its identifying columns. It is meant for rows that are not in the
+        undo's temporary tables.
         """
 
         def value(literal: str, at: int) -> str:
@@ -425,8 +434,8 @@ class UndoSqlBuilder:
         return f"SELECT {self._row_label_sql('x')} FROM (SELECT {row}) x"
 
     def count_deleted_rows_in_sql(self, table: str, condition: str) -> str:
-        """Build a query that counts the rows to delete, and how many of them match a row `r` of
-        `table`.
+        """Build a query that returns how many rows the undo will delete, and how many of those have
+        a matching row in `table`. In the SQL `condition`, that table has the alias `r`.
         """
         matches = f"EXISTS (SELECT 1 FROM {table} r WHERE {condition})"
         rows = (
@@ -438,10 +447,11 @@ class UndoSqlBuilder:
     # table.
 
     def split_by_row_ranges(self, statement: str) -> Iterator[str]:
-        """Split a statement into short statements, each for a range of rows.
+        """Split an SQL statement over all rows to undo into several short statements, each for a
+        range of row numbers.
 
-        An ALTER TABLE would wait for a long statement, and all writers would queue behind the ALTER
-        TABLE.
+        A concurrent ALTER TABLE would wait for one long statement, and all writers would queue
+        behind the ALTER TABLE.
         """
         if _ROW_RANGE_PLACEHOLDER not in statement:
             yield statement
@@ -471,8 +481,8 @@ class UndoSqlBuilder:
         return self._insert_restored_rows_sql().replace(self._names["t"], table, 1)
 
     def mark_written_meanwhile(self) -> Iterator[str]:
-        """Yield SQL that marks as skipped the rows to update that other sessions have written since
-        a dry run compared them.
+        """Yield SQL for a dry run that excludes from the undo the rows which other sessions have
+        written since the dry run compared them.
         """
         if self._masked:
             kept = " AND ".join(
@@ -506,10 +516,10 @@ class UndoSqlBuilder:
     # The following methods build the statements that change the real table.
 
     def delete_rows(self, kind: str) -> str:
-        """Build a DELETE that removes from the real table the rows for which the undo has planned
-        this kind of statement.
+        """Build a DELETE that removes from the real table the rows whose planned undo action is
+        `kind`: "delete", or "update" if the rows are to be deleted and reinserted.
 
-        Like every DELETE with a table alias, it requires a default schema.
+        Like every DELETE with a table alias, the statement requires a default schema.
         """
         if not self._key:
             return f"DELETE t FROM {self._join_by_all_values_sql('l')}"
@@ -537,8 +547,9 @@ class UndoSqlBuilder:
         )
 
     def select_insert_times_sql(self, at: int) -> str:
-        """Build a query for the rows to insert, each with the Unix time in column `at`, for
-        `Session.query_in_pages`.
+        """Build a query that returns, for each row that the undo will insert, its row number and
+        the Unix time in its column with index `at`. The undo inserts the row under SET timestamp,
+        so that a trigger's NOW() yields that time.
         """
         time = f"IFNULL(UNIX_TIMESTAMP({self._qualified_column_sql('w', at)}), 0)"
         return f"SELECT p.n, {time} FROM {self._from_tables_sql('pw')} WHERE p.kind = '{INSERT}'"
@@ -568,11 +579,11 @@ class UndoSqlBuilder:
         )
 
     def delete_trigger_duplicates_sql(self) -> str:
-        """Build a DELETE that removes, from a table without a key, any rows that equal the rows
-        which the undo is about to insert.
+        """Build a DELETE for a table without a key, which removes any rows identical to those that
+        the undo is about to insert.
 
-        The earlier comparison found no such rows, so a trigger must have inserted them, and they
-        would become duplicates.
+        The earlier comparison found no such rows, so a trigger fired by the undo must have inserted
+        them, and they would become duplicates.
         """
         return f"DELETE t FROM {self._join_by_all_values_sql('w')}"
 
@@ -585,10 +596,10 @@ class UndoSqlBuilder:
         return f"SELECT p.n FROM {rows} WHERE {self._row_is_absent_sql('t')}"
 
     def select_wrong_times_sql(self) -> str:
-        """Build a query for the restored rows that still have wrong values, each with the Unix time
-        that its wrong time column should have, or 0.
+        """Build a query for the restored rows whose values a trigger has overwritten. It returns
+        each row's number, and the Unix time that an overwritten time column should have, or 0.
 
-        The undo writes these rows again under SET timestamp, so that a trigger's NOW() gives the
+        The undo writes these rows again under SET timestamp, so that the trigger's NOW() yields the
         former time.
         """
         times = "".join(
@@ -727,10 +738,9 @@ class UndoSqlBuilder:
         )
 
     def _expand_split_table_aliases(self, aliases: str) -> list[str]:
-        """List these aliases of temporary tables, followed by the aliases of their overflow tables.
-
-        If the real table is too wide for one temporary table, an overflow table such as `l2` stores
-        every second column.
+        """List the given one-letter aliases of the undo's temporary tables, adding the alias of the
+        second half (such as `l2` for `l`) of each table that was split in two because the real
+        table has too many columns.
         """
         return [*aliases, *(f"{each}2" for each in aliases if self._is_table_split_in_two(each))]
 
@@ -748,10 +758,11 @@ class UndoSqlBuilder:
         )
 
     def _join_real_table_sql(self, alias: str, how: str = "STRAIGHT_JOIN", real: str = "t") -> str:
-        """Build a join to the real table that forces the index of its key.
+        """Build a JOIN from the undo's temporary table `alias` to the real table on its unique key,
+        with FORCE INDEX.
 
-        With stale statistics, which are common after a mistake, the server would otherwise scan the
-        table once for each row.
+        Statistics are often stale after a mass DELETE or UPDATE, and the optimizer might then scan
+        the real table once for each row.
         """
         index = f"FORCE INDEX ({quote_qualified_name(self._logged.shape.key_index_name)})"
         return (
@@ -794,8 +805,8 @@ class UndoSqlBuilder:
         return f"({self._qualified_column_sql(alias, self._key[0])} <=> NULL)"
 
     def _columns_equal_sql(self, one: str, two: str, places: Iterable[int]) -> str:
-        """Build the condition that these columns are equal under their collation, as in an
-        index.
+        """Build an SQL condition that the columns with the indexes `places` are equal in the tables
+        aliased `one` and `two`. It uses the columns' collations, as a unique index does.
         """
         return " AND ".join(
             f"{self._qualified_column_sql(one, at)} = {self._qualified_column_sql(two, at)}"
@@ -803,7 +814,9 @@ class UndoSqlBuilder:
         )
 
     def _columns_identical_sql(self, one: str, two: str, places: Iterable[int]) -> str:
-        """Build the condition that these columns are equal byte for byte."""
+        """Build an SQL condition that the columns with the indexes `places` are identical byte for
+        byte in the tables aliased `one` and `two`.
+        """
         each = (
             values_identical_sql(
                 self._columns[at],
@@ -823,10 +836,11 @@ class UndoSqlBuilder:
         return f"({' AND '.join(each)})"
 
     def _row_checksum_sql(self, alias: str) -> str:
-        """Build an expression for a checksum of a row's key, or of all its values if it has no key.
+        """Build an SQL expression for a CRC32 of a row's key, or of all its values if the table has
+        no key.
 
-        The checksum only narrows a search. It is indexed because the values may be too long for an
-        index.
+        The undo indexes this checksum to find candidate rows quickly, because the values themselves
+        may be too long for an index.
         """
 
         # Convert a TIMESTAMP to Unix time, because the checksum must be the same in every time
@@ -867,9 +881,10 @@ def _column_mask_code_sql(at: int) -> str:
 
 
 def _writes_any_column(places: Iterable[int]) -> str:
-    """Build the condition that the undo writes any of these columns.
+    """Build an SQL condition that is true for a row in which the undo writes any of the columns
+    with the indexes `places`.
 
-    The condition is always true for an inserted row, whose mask is empty.
+    It is always true for a row that the undo inserts, because such a row's column mask is empty.
     """
     each = (f"{_column_mask_code_sql(at)} <> '{_KEPT}'" for at in places)
     return f"({' OR '.join(each)})"

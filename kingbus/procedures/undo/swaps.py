@@ -1,7 +1,7 @@
-"""Checks the table copies with which later online schema changes replaced a table to undo.
+"""Checks online schema changes that replaced a table with a copy after the transactions to undo.
 
-Such a copy is treated like a backfill, because the binlog has its rows but not the statement that
-selected them.
+The copying may have transformed the rows, and the binlog shows only its results. An undo cannot
+apply the same transformation to the rows that it restores.
 """
 
 from collections import defaultdict
@@ -50,8 +50,8 @@ def check_swapped_table_copies(
             for point in (copy.create_table_position, copy.swap_statement.history_position)
         )
         shadow = format_table_patterns([copy.shadow])
-        # Ignore single-row inserts if an online schema change tool made the copy, because those
-        # only repeat the application's inserts.
+        # If a known online schema change tool made the copy, look only at multi-row inserts, which
+        # are its copying. Its single-row inserts merely mirror the application's inserts.
         min_rows = 2 if copy.is_made_by_known_tool else None
         hits = history.iter_transactions_after(
             created, others, table=shadow, kind=INSERT, min_rows=min_rows
@@ -105,7 +105,8 @@ def check_swapped_table_copies(
 
 
 class _CopiedValues(TransactionReader):
-    """Samples the rows that were copied into a shadow table, until each column shows two distinct
+    """Reads the row events with which an online schema change filled its copy of a table, and
+    collects sample values of each column, to tell whether the column got one constant or varying
     values.
     """
 
@@ -136,8 +137,9 @@ class _CopiedValues(TransactionReader):
 def _find_uncopied_columns(
     session: Session, logged: TableChangeDecoder, copied: _CopiedValues
 ) -> Iterator[str]:
-    """Yield the columns that a table copy seems to have left out, because all sampled rows of the
-    copy have the default value there, although the undo restores other values.
+    """Yield the columns that an online schema change seems to have omitted when it copied the
+    table: all sampled rows of the copy have the column's default, although the undo restores other
+    values there.
     """
     defaults = {
         at: value

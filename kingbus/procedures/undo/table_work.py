@@ -1,4 +1,6 @@
-"""Performs the statements of an undo for one table."""
+"""Executes the SQL with which `kingbus recover undo` compares, restores and verifies the rows of
+one table.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from decimal import Decimal
@@ -40,8 +42,9 @@ _FOREIGN_KEY_REASONS: Final = {
 
 
 class TableUndo:
-    """Loads, compares and undoes the rows of one table. The methods raise UndoRefusedError and
-    ServerError.
+    """Reverts the selected transactions' changes to one table: loads their row images into
+    temporary tables, compares them with the real table, and restores the rows. The methods raise
+    UndoRefusedError and ServerError.
     """
 
     def __init__(
@@ -84,10 +87,11 @@ class TableUndo:
 
     @property
     def is_plain_delete(self) -> bool:
-        """Whether the transactions to undo only deleted rows from this table, and INSERT statements
-        alone can restore them.
+        """Whether the transactions to undo only deleted rows from this table, and plain INSERT
+        statements can restore them without comparing first.
 
-        The table's key then provides the locking, and rejects any row that already exists.
+        That is safe because the table's unique key locks the rows, and rejects any row that already
+        exists.
         """
         return (
             self.logged.use.kinds == {DELETE}
@@ -112,8 +116,8 @@ class TableUndo:
 
     @property
     def has_hidden_changes(self) -> bool:
-        """Whether some rows are skipped because of later changes that their current values do not
-        show.
+        """Whether the undo skips some rows that look unchanged, because the binlog shows that later
+        transactions rewrote them or changed their parent or child rows.
         """
         return bool(
             self._marked.keys() & {SkipReason.REWRITTEN, SkipReason.ADOPTED, SkipReason.INHERITED}
@@ -121,7 +125,9 @@ class TableUndo:
 
     @property
     def foreign_key_skip_reasons(self) -> list[str]:
-        """One description for each way in which foreign keys have caused rows to be skipped."""
+        """Phrases for an error message that say why foreign keys made the undo skip rows: a row to
+        delete still has children, or a row to restore has lost its parent.
+        """
         return [text for mark, text in _FOREIGN_KEY_REASONS.items() if mark in self._marked]
 
     def was_deleted_again(self, advance: Callable[[int], None]) -> bool:
@@ -251,10 +257,11 @@ class TableUndo:
         )
 
     def _scan_keyless_table(self, lock: str) -> None:
-        """Compare a table without a key by scanning it.
+        """Find the rows that the undo must skip in a table without a unique key, which requires
+        scanning the table.
 
-        MySQL can limit the time of a plain SELECT only, so a dry run first tries the scan as a
-        plain SELECT.
+        A dry run first tries the scan as a plain SELECT with a time limit, because MySQL cannot
+        limit the time of INSERT ... SELECT.
         """
         queries = list(self.stage.keyless_scan_queries(lock))
         if not lock:
@@ -265,10 +272,11 @@ class TableUndo:
         self._session.run(*(f"{self.stage.insert_prefix_sql('m')} {query}" for query in queries))
 
     def check(self, *, is_proven_undone: bool) -> None:
-        """Raise UndoRefusedError if no option could make the undo of this table correct, for
-        example because rows without a key are ambiguous.
+        """Raise UndoRefusedError if this table cannot be restored correctly whatever options the
+        operator gives, for example because identical rows without a key cannot be told apart.
 
-        `is_proven_undone` means that other tables prove the transactions to be undone already.
+        `is_proven_undone` means that other tables show that the selected transactions have already
+        been reverted.
         """
         table = self.shape.table
         if not self.shape.key and self._marked:
@@ -305,10 +313,11 @@ class TableUndo:
             self._check_copying_triggers()
 
     def _check_copying_triggers(self) -> None:
-        """Refuse the undo if triggers copy the table but do not follow changes of its key.
+        """Raise UndoRefusedError if triggers maintain a copy of this table, but would not mirror
+        the undo's changes to primary key values.
 
-        The triggers of the schema change tool LHM, for example, would leave the row in the copy
-        under its wrong key as well.
+        The triggers of the online schema change tool LHM, for example, would leave a second row
+        with the old key in the copy.
         """
         table, own = self.shape.table, self.shape.triggers
         for copy in triggers.find_trigger_filled_copies(table, own, ()):
@@ -320,9 +329,10 @@ class TableUndo:
                 )
 
     def check_parents(self, *, changed: Collection[str]) -> None:
-        """Refuse the undo if restored rows could end up with the wrong parent row.
+        """Raise UndoRefusedError if restored rows could refer to the wrong foreign key parent,
+        because the parent table's keys were reassigned and the undo cannot revert all of that.
 
-        `changed` lists the tables in which some rows would be skipped.
+        `changed` names the tables in which the undo skips some rows.
         """
         for parent in self.logged.parents:
             if self.planned and parent.needs_parents_undone and str(parent.key.parent) in changed:
@@ -333,10 +343,11 @@ class TableUndo:
                 )
 
     def find_foreign_key_conflicts(self, mark: SkipReason) -> set[int]:
-        """Return the numbers of the rows that violate a foreign key after `apply`.
+        """After `apply` has changed the table, return the undo's row numbers of the rows that
+        violate a foreign key.
 
-        `mark` selects either deleted rows that still have children, or restored rows that have no
-        parent.
+        If `mark` is NEEDED, find deleted rows that still have children. Otherwise find restored
+        rows that have no parent.
         """
         if not (self.shape.key and self.planned):
             return set()
@@ -355,17 +366,19 @@ class TableUndo:
             yield from self._session.query_rows(part)
 
     def mark_rows_as_skipped(self, numbers: Collection[int], mark: SkipReason) -> None:
-        """Mark the rows with these numbers so that the undo skips them for the reason `mark`.
+        """Record in a temporary table that the undo must skip the rows with these row numbers, for
+        the reason `mark`.
 
-        Call this method between two transactions, so that a rollback does not remove the marks.
+        Call this method outside a transaction, so that a rollback does not erase the entries.
         """
         rows = (("m", f"{number},{mark}") for number in numbers)
         self._session.insert_rows_in_batches({"m": self.stage.insert_prefix_sql("m")}, rows)
 
     def skipped_rows(self) -> Iterator[dict[str, object]]:
-        """Yield the skipped rows, with their values before and after the mistake.
+        """Yield each row that the undo does not restore, with the reason and its values before and
+        after the selected transactions.
 
-        The rows are read from the log again, because the temporary tables have only some of the
+        The values are decoded from the binlog again, because the temporary tables hold only some
         columns.
         """
         changes = enumerate(self.logged.iter_net_changes(lambda _: None))
@@ -406,10 +419,11 @@ class TableUndo:
         return self._session.run(self.stage.unplan_skipped_rows_sql())
 
     def apply(self, *, is_disturbed: bool) -> None:
-        """Delete, update and then insert rows, an order that frees unique values before they are
-        needed.
+        """Revert the changes in the real table: first delete, then update, then insert rows, so
+        that unique values are freed before they are needed.
 
-        `is_disturbed` means that triggers may already have made some of these changes.
+        `is_disturbed` means that triggers fired by the undo may already have made some of these
+        changes.
         """
         if DELETE in self.planned:
             count = self._session.run(self.stage.delete_rows(DELETE))
@@ -457,9 +471,10 @@ class TableUndo:
                     session.run_at_timestamp(moment, *way(numbers))
 
     def _group_by_time(self, query: str) -> Iterator[tuple[Decimal, list[int]]]:
-        """Group the row numbers that a query returns by their Unix times.
+        """Run a query that returns (row number, Unix time) pairs, and yield each time with its row
+        numbers, so that those rows can be written under one SET timestamp.
 
-        Times that SET timestamp does not accept are grouped under 0.
+        Times outside the range of SET timestamp are grouped under 0.
         """
         for page in self._session.query_in_pages(query):
             groups: dict[Decimal, list[int]] = {}
@@ -469,9 +484,11 @@ class TableUndo:
             yield from groups.items()
 
     def _trigger_set_time_column(self) -> int | None:
-        """Return the index of an identifying time column that an INSERT trigger may set, or None.
+        """Return the index of a date or time column that is used to find rows and that an INSERT
+        trigger may overwrite, or None.
 
-        Rows are found by this column, so a later UPDATE could not correct it.
+        The undo must then insert under SET timestamp, because it could not find the row afterwards
+        to correct the value.
         """
         columns = self.logged.columns
         for at in self.logged.key or range(len(columns)):
@@ -513,8 +530,8 @@ class TableUndo:
             has_trigger = any(trigger.kind == INSERT for trigger in self.shape.triggers)
             if not (error.code in DUPLICATE_KEY_ERROR_CODES and has_key and has_trigger):
                 raise
-            # A trigger may give all rows the same value in a unique key, so insert and correct the
-            # rows one by one.
+            # The duplicate key error may come from an INSERT trigger that gives every row the same
+            # unique value. So insert the rows one by one, and correct each before the next.
             self._check_triggers_accepted(UPDATE)
             for page in session.query_in_pages(stage.select_missing_rows_sql()):
                 for row in page:
@@ -543,8 +560,8 @@ class TableUndo:
             session.run(stage.delete_rows(UPDATE), stage.insert_rows(UPDATE))
 
     def verify(self, *, is_disturbed: bool) -> None:
-        """Read the result back, and check the foreign keys, which were disabled during the
-        changes.
+        """Check that the table's rows now have their former values, and that its foreign keys hold,
+        since key checks were off during the undo. Raises UndoRefusedError otherwise.
         """
         if not self.planned:
             return

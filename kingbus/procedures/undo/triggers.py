@@ -1,16 +1,14 @@
-"""How the tables of an undo reach each other through their triggers.
+"""Analyzes the triggers that `kingbus recover undo` will fire. A session cannot disable triggers,
+so the undo compensates for them.
 
-No session can switch triggers off, so an undo corrects what they do to the mistake's rows:
+If a trigger overwrites a column of a restored row, the undo updates the row again, uses `SET
+timestamp` for NOW(), or deletes and reinserts the row if that fires no trigger that writes. If a
+trigger maintains a copy or a sum in another table, the undo restores the trigger's table first, and
+then corrects the other table.
 
-| a trigger | the undo |
-|---|---|
-| sets a column of a new row | updates the row afterwards |
-| sets `NOW()` in a key, a keyless table or an updated row | uses `SET timestamp` |
-| sets something else in an updated row | deletes and inserts it, if no trigger on those may write |
-| keeps a copy or a sum elsewhere | changes its table first, then what still differs in the other |
-| adds opposite lines to a ledger | leaves the ledger out, and warns |
-| fills the shadow of an online schema change | leaves that out: see `shadow_tables` |
-| orphans a row, sets something else in a key, or makes copies under new keys | refuses |
+A ledger to which triggers append reversing entries is left alone, with a warning, and so is the
+table copy of an online schema change (see `shadow_tables`). The undo is refused if a trigger would
+orphan a row, set a key to anything but NOW(), or copy rows under new keys.
 """
 
 import re
@@ -28,10 +26,11 @@ _UPSERT_STATEMENT_PATTERN: Final = re.compile(r"(?i)\bON\s+DUPLICATE\b|\bREPLACE
 
 
 def sort_tables_by_trigger_writes(shapes: Sequence[TableStructure]) -> list[TableStructure]:
-    """Sort each table before the tables that its triggers write, unless the triggers form a cycle.
+    """Order the tables of an undo so that each comes before the tables that its triggers write to,
+    unless the triggers form a cycle.
 
-    A row that a trigger has inserted can be corrected afterwards, whereas a row that exists already
-    would make the trigger fail.
+    A row that a trigger inserts can be corrected afterwards, whereas restoring that row first would
+    make the trigger fail with a duplicate key.
     """
 
     def writers(shape: TableStructure) -> int:
@@ -74,10 +73,10 @@ def find_ledger_tables(
 def find_trigger_filled_copies(
     table: Table, own: Sequence[Trigger], known: Iterable[Table]
 ) -> set[Table]:
-    """Return the tables into which the triggers of `table` copy its changes row by row.
+    """Return the tables that the triggers `own` of `table` keep as row-by-row copies of it, as in
+    pt-online-schema-change.
 
-    If the tables of a trigger body cannot all be determined, the body is searched for the `known`
-    tables.
+    If a trigger's body cannot be fully parsed, it is searched for the names of the `known` tables.
     """
 
     def is_copy(other: Table) -> bool:

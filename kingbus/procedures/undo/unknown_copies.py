@@ -1,7 +1,8 @@
-"""Refuses an undo whose selected transactions include the copying of one table into another.
+"""Refuses an undo if the selected transactions seem to include copying one table into another, as a
+hand-made schema migration does.
 
-Without triggers or a well-known table name, only the rows reveal such a copy: the undo would remove
-them from one table while they stay in a similar table. The copying may also be part of the mistake,
+Without triggers or a tool's usual table name, only the rows reveal such a copy: the undo would
+delete them from one table while they stay in a similar table. The copying may itself be unwanted,
 so the operator must decide.
 """
 
@@ -36,10 +37,10 @@ def find_original_tables(
     catalogue: SchemaReader,
     ask: QueryFunction,
 ) -> dict[Table, list[TableStructure]]:
-    """Find, for each table that some of the transactions to undo fill on their own, the similar
-    tables from which its rows may have been copied.
+    """Find the tables that some of the selected transactions may have been filling as a copy, and
+    map each to the tables with similar columns that could be its original.
 
-    Raise KingbusError if such a table has since replaced another table.
+    Raise KingbusError if such a copy has since been renamed to replace another table.
     """
     filled = set(_separately_filled_tables(mistake))
     if not filled:
@@ -103,10 +104,11 @@ def check_no_table_copy_undone(plan: UndoPlan) -> None:
 
 
 def _separately_filled_tables(mistake: UnwantedTransactions) -> Iterator[Table]:
-    """Yield the tables that may be the target of a table copy.
+    """Yield the tables that the selected transactions may have been filling as a copy of another
+    table.
 
-    Such a table receives inserts, is the only table of at least one transaction to undo, and is not
-    changed by all of these transactions.
+    Such a table receives inserts, is the only table changed by at least one of the transactions,
+    and is not changed by all of them.
     """
     if len(mistake.uses) < 2:
         return

@@ -1,11 +1,8 @@
-"""Compares the tables and rows of two servers while applications write: `instance verify`.
+"""Implements `kingbus instance verify`, which compares the tables and rows of two database servers
+while applications keep writing.
 
-| module | contains |
-|---|---|
-| `runner` | one run: the checks, the list of tables, and the record of the result |
-| `tables` | the comparison of one table, from chunks down to rows and columns |
-| `pair` | reads both servers at once, at a common GTID position |
-| `evidence` | decides from repeated reads whether a value is equal or different; pure |
-| `queries` | the SQL that hashes rows and selects ranges of keys; pure |
-| `definitions` | a table's columns and indexes, in one form for all versions |
+`runner` lists the tables and records the result, and `tables` narrows a difference down from key
+ranges to rows and columns. `pair` queries both servers once they have caught up, and `evidence`
+decides from repeated reads whether a value really differs. `queries` builds the checksum SQL, and
+`definitions` reads columns and indexes.
 """

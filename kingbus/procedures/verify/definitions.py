@@ -1,4 +1,6 @@
-"""Reads a table's columns and indexes, in one form for all flavors and versions."""
+"""Reads a table's columns and indexes, and normalizes them so that definitions from different MySQL
+and MariaDB versions can be compared.
+"""
 
 import re
 from collections.abc import Mapping
@@ -21,7 +23,9 @@ _INNODB_TABLE_IDS_SQL: Final = (
 )
 _LIST_TABLES_SECONDS_MAX: Final = 300.0
 _DISPLAY_ATTRIBUTE_PATTERN: Final = re.compile(r"(?:(?<=int)|(?<=year))\(\d+\)| zerofill| /\*.*\*/")
-"""The parts of a column's type that change no value, and that versions print differently."""
+"""Matches the parts of a column type that do not affect stored values and that server versions
+print differently: the display width as in int(11), ZEROFILL, and comments.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,7 +69,9 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Index:
-    """An index. `sorted_by` are the leading columns in whose order the index can be read."""
+    """A B-tree index of a table, from SHOW INDEX. `sorted_by` lists its leading columns that are
+    indexed in full and in the same direction, so that the table can be read in their order.
+    """
 
     name: str
     columns: tuple[str, ...]
@@ -75,12 +81,16 @@ class Index:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ComparedTableDefinition:
-    """The definition of a table on one server."""
+    """A table's engine, columns and indexes on one of the two servers that `kingbus instance
+    verify` compares.
+    """
 
     table: Table
     engine: str
     kind: str
-    """`BASE TABLE`, or in MariaDB `SYSTEM VERSIONED` or `SEQUENCE`."""
+    """The table_type from information_schema: `BASE TABLE`, or on MariaDB also `SYSTEM VERSIONED`
+    or `SEQUENCE`.
+    """
     columns: tuple[Column, ...]
     indexes: tuple[Index, ...] = ()
     has_implicit_period: bool = False
@@ -88,9 +98,11 @@ class ComparedTableDefinition:
     is_versioned_by_transaction: bool = False
 
     def common_indexes(self, other: "ComparedTableDefinition") -> list[Index]:
-        """List the indexes that both tables have, each with the order that both can read.
+        """List the indexes that this table has on both compared servers, each with only the sort
+        columns that both servers can use.
 
-        The order can differ although the same statement has created both: MySQL 5.7 ignores DESC.
+        The sort columns can differ although the same statement created both indexes, because MySQL
+        5.7 ignores DESC.
         """
         return [
             replace(own, sorted_by=min(own.sorted_by, twin.sorted_by, key=len))
@@ -119,17 +131,21 @@ class ComparedTableDefinition:
 
 @dataclass(frozen=True, slots=True)
 class ListedTable:
-    """A table in the list of a server's tables. `rows` is the server's estimate."""
+    """One entry of a server's table list from information_schema. `rows` is the server's estimate
+    of the row count.
+    """
 
     rows: int = field(default=0, compare=False)
     creation_time_and_innodb_id: object = None
-    """A value that changes if RENAME TABLE gives the name to another table."""
+    """The table's creation time and InnoDB table ID. A change reveals that RENAME TABLE has given
+    this name to a different table.
+    """
 
 
 def list_tables(server: Server) -> dict[Table, ListedTable]:
     """List the server's tables, without views and system schemas."""
-    # Use both values: the creation time has only whole seconds, and InnoDB's table IDs require the
-    # PROCESS privilege.
+    # Identify each table by both its creation time and its InnoDB table ID, because the time has
+    # only whole seconds, and reading the ID requires the PROCESS privilege.
     known = (
         server.run_first_accepted_statement(
             _INNODB_TABLE_IDS_SQL.format(""), _INNODB_TABLE_IDS_SQL.format("_sys")
@@ -203,5 +219,7 @@ def _parse_show_index_rows(parts: list[dict[str, Any]]) -> Index | None:
 
 
 def _decode_if_bytes(value: Any) -> Any:
-    """Decode a value that some versions of MySQL 8 send as bytes."""
+    """Return `value` as a string if it is bytes, because some MySQL 8 versions return
+    information_schema text as bytes.
+    """
     return value.decode(errors="replace") if isinstance(value, bytes) else value

@@ -1,9 +1,9 @@
-"""Decides from repeated reads of two servers whether values are equal or different. Pure.
+"""Decides from repeated reads of two running servers whether their rows really differ, or merely
+look different because of replication lag. This module does no I/O.
 
-Neither server is stopped, so two reads are not at the same GTID position unless nothing was
-committed meanwhile. But before each *sample*, both servers have applied everything that either
-server showed in the previous sample. So if neither value changes from one sample to the next, the
-two values were held at a common position, unless one of them changed and changed back.
+Before each read, both servers have applied everything that either showed in the previous read. So
+if neither server's value changes between two reads, both values existed at the same GTID position,
+unless a value changed and changed back.
 """
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
@@ -20,27 +20,32 @@ _REMEMBERED_VALUES_MAX: Final = 500
 
 _K = TypeVar("_K", bound=Hashable)
 ValuesByRowKey: TypeAlias = Mapping[_K, Sequence[Hashable]]
-"""The values of each row that a server has returned, by the row's key."""
+"""The column values or checksums that one of the two compared servers returned, keyed by the row's
+key.
+"""
 
 
 def sample_weight(*, is_quiet: bool) -> int:
-    """Return how much one read of both servers counts towards proving a difference. The read counts
-    more if the source committed nothing meanwhile (`is_quiet`).
+    """Return how many ordinary reads one read of both servers is worth when proving that their rows
+    differ. A read during which the source committed nothing (`is_quiet`) is worth more, because
+    replication lag cannot have affected it.
     """
     return _WEIGHT_OF_QUIET_SAMPLE if is_quiet else 1
 
 
 @dataclass(slots=True)
 class _ColumnValueHistory:
-    """The values that one column of one row has had at the two servers."""
+    """The values seen in repeated reads of one column of one row on the two compared servers, used
+    to tell a real difference from replication lag.
+    """
 
     values_seen_per_server: tuple[set[Hashable], set[Hashable]] = field(
         default_factory=lambda: (set(), set())
     )
     last_sampled_values: tuple[Hashable, Hashable] | None = None
     mismatches: int = 0
-    """The weighted number of reads in which the two servers had different values at the same GTID
-    position.
+    """How often the two servers had different values in this column at the same GTID position. A
+    read during which the source committed nothing counts several times.
     """
 
     def remember(self, values: tuple[Hashable, Hashable]) -> None:
@@ -55,12 +60,12 @@ class _ColumnValueHistory:
 
     @property
     def differs_despite_lag(self) -> bool:
-        """Whether the two servers have never shown the same value in this column of this row, and
-        replication lag cannot be the cause.
+        """Whether the two compared servers have never shown the same value in this column of this
+        row, and replication lag cannot explain that.
 
-        Lag is ruled out if one server's value stays the same, or if the values often differ at the
-        same GTID position. The second case covers the checksum of a group with one wrong row and
-        other busy rows.
+        Lag is ruled out if one server's value never changes, or if the values often differ at the
+        same GTID position. The latter detects one wrong row in a checksum over rows that are
+        frequently written.
         """
         is_constant = min(map(len, self.values_seen_per_server)) == 1
         return not self.has_shown_equal_values and (
@@ -123,8 +128,8 @@ class RowDifferenceEvidence(Generic[_K]):
                     del cells[at]
 
     def add_locked_read(self, rows: Sequence[ValuesByRowKey[_K]], key: _K) -> None:
-        """Decide whether a row differs, from a read during which the row was locked at the
-        source.
+        """Decide whether the row `key` differs between the two servers from a single read, which is
+        conclusive because the row was locked on the source meanwhile.
         """
         pairs = {at: _values_at_both_servers(rows, key, at) for at in self.undecided[key]}
         self._record_row_verdict(

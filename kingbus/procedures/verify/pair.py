@@ -1,4 +1,6 @@
-"""Reads two servers at once, after both have applied what the source has committed."""
+"""For `kingbus instance verify`, runs queries on the two compared servers at the same time, after
+both have caught up with the source.
+"""
 
 import re
 import threading
@@ -45,8 +47,8 @@ _LOCKING_SESSION_SQL: Final = (
     "SET SESSION sql_mode = 'ALLOW_INVALID_DATES', lock_wait_timeout = 1,"
     " innodb_lock_wait_timeout = 1, wait_timeout = 1"
 )
-"""The settings of the session that locks rows. Its `wait_timeout` makes the source release the lock
-even if the command is suspended.
+"""The SQL that configures the session which briefly locks rows on the source during a comparison.
+Its short `wait_timeout` makes the source release the locks even if this process is suspended.
 """
 _WAITING_SESSIONS_SQL: Final = (
     "SELECT id FROM information_schema.processlist WHERE time <= %s AND id <> %s AND state IN"
@@ -59,14 +61,17 @@ QueryResultRows: TypeAlias = list[tuple[Any, ...]]
 
 
 class LagError(KingbusError):
-    """A server does not catch up with the source, so nothing more can be compared."""
+    """Raised when one of the compared servers does not catch up with the source, so that `kingbus
+    instance verify` cannot continue.
+    """
 
 
 class ServerPair:
-    """The two servers whose data is compared: the verified server and the reference server, in this
-    order. All methods block.
+    """Runs queries on the two servers that `kingbus instance verify` compares: `servers` holds the
+    server being verified, followed by the reference server. All methods block.
 
-    `source` may be one of the two, or a third server. It is None if the source is down.
+    `source` is the replication source, which may be one of the two or a third server. It is None if
+    the source is down.
     """
 
     def __init__(
@@ -144,10 +149,10 @@ class ServerPair:
         return found, self._read_source_gtids() == position
 
     def read_with_occasional_catch_up(self, read: Callable[[], _T]) -> tuple[_T, bool]:
-        """Read both servers like `read_after_catch_up`, but wait for a lagging replica only about
-        once a second, which is faster.
+        """Call `read` to query both compared servers, like `read_after_catch_up`, but wait for a
+        lagging replica only about once a second, which is faster.
 
-        The result can prove that rows are equal, but not that they differ.
+        Matching results prove that the rows are equal, but a mismatch may be due to lag.
         """
         is_due = time.monotonic() > self._caught_up_at + _CATCH_UP_INTERVAL_SECONDS
         if is_due or not self.logs_rows or self.lag_seconds < _SHORT_LAG_SECONDS:
@@ -155,7 +160,9 @@ class ServerPair:
         return read(), False
 
     def catch_up(self, meanwhile: Callable[[], None] | None = None) -> GtidSet:
-        """Wait until both servers have applied the source's present position, and return it."""
+        """Wait until both compared servers have applied the source's current GTID set, and return
+        that set. `meanwhile` is called repeatedly during the wait.
+        """
         begun, position = time.monotonic(), self._read_source_gtids()
         for server in self.servers:
             advanced_at = checked_at = time.monotonic()
@@ -180,11 +187,12 @@ class ServerPair:
     def read_locked(
         self, locking: Sequence[str], queries: Sequence[str]
     ) -> list[QueryResultRows] | None:
-        """Lock rows at the source, let both servers catch up, and run a query at each.
+        """Compare frequently written rows by locking them on the source, waiting for both compared
+        servers to catch up, and then running `queries`, one on each server.
 
-        The last statement of `locking` is the source's form of that query.
-        Nobody can change the rows meanwhile, so they are read at a common position. Returns None
-        if the lock is not granted, or if a server needs longer than the lock may be held.
+        `locking` holds the statements that take the lock, the last of which is the source's version
+        of the query. Return None if the lock is not granted, or if catching up takes longer than
+        the lock may be held.
         """
         if self.source is None or self.lag_seconds > ROW_LOCK_SECONDS_MAX / 2:
             return None
@@ -230,8 +238,8 @@ class ServerPair:
         return bool(semi_sync and semi_sync.waiting)
 
     def _find_blocked_sessions(self, at: int, seconds: float) -> set[int]:
-        """Find the sessions on server `at` that began to wait for a table within the last
-        `seconds`.
+        """Return the IDs of the sessions on `servers[at]` that began to wait for a table lock
+        within the last `seconds`, and so may be blocked by the running checksum query.
         """
         rows = self._watchers[at].rows(_WAITING_SESSIONS_SQL, (int(seconds) + 1, self._ids[at]))
         return {session for (session,) in rows}
@@ -246,7 +254,8 @@ class ServerPair:
             )
         if self.is_mariadb:
             return self._read_applied_gtids(self.source)
-        # MySQL shows a transaction's rows a moment before it moves the GTID from owned to executed.
+        # Include gtid_owned, because MySQL makes a transaction's rows visible just before it moves
+        # the GTID from gtid_owned to gtid_executed.
         owned = GtidSet.parse(re.sub(r"#\d+", "", _read_global_variable(self.source, "gtid_owned")))
         return owned.union(self._read_applied_gtids(self.source))
 
@@ -269,7 +278,10 @@ def _read_global_variable(server: Server, name: str) -> str:
 
 
 def _check_replica_progress(server: Server, *, stalled: float, waited: float) -> None:
-    """Raise LagError if there is no point in waiting longer for a server that is behind."""
+    """Raise LagError if a replica is not going to catch up with the source: its replication is
+    stopped or delayed, it has applied nothing for too long (`stalled` seconds), or the total wait
+    (`waited`) is too long.
+    """
     channels = server.replica_status()
     running = [each for each in channels if each.applies and each.receives != "No"]
     errors = [error for each in channels if (error := each.apply_error or each.receive_error)]

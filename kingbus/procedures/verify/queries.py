@@ -1,7 +1,8 @@
-"""Writes the SQL that hashes a table's rows and selects ranges of its keys. Pure.
+"""Builds the SQL with which `kingbus instance verify` computes checksums over ranges of a table's
+rows. This module does no I/O.
 
-Different rows never have the same encoding: it begins with a NULL flag for each nullable column,
-every string is preceded by its length, and every other value has a fixed length or no separator.
+Each row is serialized unambiguously before it is hashed: NULL flags come first, every string is
+preceded by its length, and all other values have a fixed length or cannot contain the separator.
 """
 
 import re
@@ -14,7 +15,9 @@ from kingbus.servers.dialect import Dialect, quoted
 from kingbus.texts import escape_and_truncate, quote_sql_identifier
 
 Key: TypeAlias = tuple[str | None, ...]
-"""The values of an index's columns as text, with strings in hexadecimal."""
+"""One row's values in the columns of an index, as text. String values are in hexadecimal, and NULL
+is None.
+"""
 
 HASH_BUCKET_COUNT: Final = 1024
 ENCODED_COLUMN_BYTES_MAX: Final = 280
@@ -33,13 +36,15 @@ _STRING_COLUMN_TYPES: Final = frozenset(("char", "varchar", "binary", "varbinary
     size + kind for size in ("tiny", "", "medium", "long") for kind in ("text", "blob")
 }
 _MYSQL_57_JSON_TYPE: Final = "json of 5.7"
-"""The type name that replaces `json` if one server is MySQL 5.7, which prints the number 1.0 as
-1.
+"""A pseudo column type that replaces `json` when one of two compared servers is MySQL 5.7. It
+selects a checksum that ignores a trailing `.0`, because 5.7 prints the JSON number 1.0 as 1.
 """
 _USABLE_KEY_COLUMN_TYPES: Final = (
     _EXACT_NUMBER_TYPES | _TYPES_CAST_TO_UNSIGNED | _TYPES_HASHED_AS_TEXT | _STRING_COLUMN_TYPES
 ) - {"set"}
-"""The types whose values can be written as literals that find the same rows again."""
+"""The column types that can be used to split a table into key ranges or to identify rows, because
+their values can be written as SQL literals that match exactly. FLOAT, for example, cannot.
+"""
 _SYSTEM_VERSIONING_COLUMNS: Final = tuple(
     Column(name=name, kind="timestamp", full_type="timestamp(6)")
     for name in ("row_start", "row_end")
@@ -47,11 +52,12 @@ _SYSTEM_VERSIONING_COLUMNS: Final = tuple(
 
 
 class ChecksumQueryBuilder:
-    """The queries for a table that has the same columns at both servers.
+    """Builds the checksum queries for comparing one table that has the same columns on two servers.
 
-    A query is returned with the placeholder `TABLE`, because the case of the table's name may
-    differ between the servers. `order` are the columns by which the table is cut into chunks, and
-    `key` are the columns that identify a row. Either is empty if no index is suitable.
+    The queries contain the placeholder `TABLE`, because the letter case of the table's name may
+    differ between the servers. The attribute `order` lists the index columns by which the table is
+    split into ranges, and `key` the columns that identify a row. Either is empty if no index is
+    suitable.
     """
 
     TABLE: Final = "\0"
@@ -134,11 +140,11 @@ class ChecksumQueryBuilder:
         )
 
     def chunk_checksum_query(self, chunk: str) -> str:
-        """Build a query for a chunk's row count and the sum of its row hashes, which counts
-        duplicates too.
+        """Build a query for the number of rows that match the WHERE condition `chunk`, and the sum
+        of their hashes. Unlike XOR, a sum also detects duplicate rows.
 
-        The third value says whether a JSON document is unreadable. MySQL turns a document whose
-        text exceeds `max_allowed_packet` into an empty string, and no valid document is empty.
+        A third result column says whether a JSON document could not be read: MySQL returns an empty
+        string for a document larger than `max_allowed_packet`.
         """
         documents = (it.name for it in self.columns if it.kind in {"json", _MYSQL_57_JSON_TYPE})
         empty = " OR ".join(f"LENGTH({quote_sql_identifier(name)}) = 0" for name in documents)
@@ -158,8 +164,8 @@ class ChecksumQueryBuilder:
         )
 
     def restrict_to_buckets_sql(self, chunk: str, buckets: Iterable[Key]) -> str:
-        """Extend the WHERE condition for a range of rows so that it selects only the rows in these
-        hash buckets.
+        """Narrow the WHERE condition `chunk` to the rows whose hash, modulo the bucket count, is
+        one of `buckets`. These are the groups of rows whose checksums differed between the servers.
         """
         return f"{chunk} AND {self._bucket} IN ({', '.join(str(it[0]) for it in buckets)})"
 
@@ -181,7 +187,9 @@ class ChecksumQueryBuilder:
         )
 
     def format_key_as_condition(self, key: Key) -> str:
-        """Write a row's key as a condition that an operator can read and paste."""
+        """Format a row's key as an SQL condition, such as `id = 7`, which the operator can paste
+        into a query.
+        """
         return " AND ".join(
             f"{column.name} = {_format_key_value(column, value or '')}"
             for column, value in zip(self.key, key, strict=True)
@@ -227,11 +235,11 @@ def _serialize_column_sql(column: Column) -> str:
 
 
 def _serialize_mysql_57_json_sql(name: str) -> str:
-    """Write the CONCAT_WS arguments for a JSON column, with any trailing `.0` removed from its
-    numbers.
+    """Build the CONCAT_WS arguments that hash a JSON column identically on MySQL 5.7 and 8, by
+    removing any trailing `.0` from numbers, which only MySQL 8 prints.
 
-    REPLACE also changes the document's strings, so the affected strings are counted too. REPLACE
-    returns NULL for a text above `max_allowed_packet`, and such a text is hashed unchanged.
+    REPLACE also alters matching text inside JSON strings, so such strings are counted as well. A
+    document larger than `max_allowed_packet`, for which REPLACE returns NULL, is hashed unchanged.
     """
     text, counts = name, []
     for end in ",]}":
@@ -275,7 +283,9 @@ def _column_equals_sql(column: Column, value: str | None) -> str:
 
 
 def _key_range_condition(columns: Sequence[Column], key: Key, sign: str) -> str:
-    """Write the condition for the rows after a key (`>`), or up to and including it (`<`)."""
+    """Build an SQL condition for the rows that come after `key` in index order if `sign` is `>`, or
+    up to and including `key` if `sign` is `<`.
+    """
     same = list(map(_column_equals_sql, columns, key))
     cases = [
         " AND ".join([*same[:at], _strict_comparison_sql(column, key[at], sign)])
@@ -285,7 +295,9 @@ def _key_range_condition(columns: Sequence[Column], key: Key, sign: str) -> str:
 
 
 def _strict_comparison_sql(column: Column, value: str | None, sign: str) -> str:
-    """Write a strict comparison in the order of an index, in which NULL comes first."""
+    """Build the SQL condition `column < value` or `column > value`, according to `sign`, treating
+    NULL as the smallest value as an index does.
+    """
     name = quote_sql_identifier(column.name)
     if value is None:
         return f"{name} IS NOT NULL" if sign == ">" else "FALSE"

@@ -1,4 +1,6 @@
-"""Runs `kingbus instance verify`: checks the servers, compares each table, records the result."""
+"""Runs `kingbus instance verify`, which compares a replica's tables with those of the source or of
+another replica, and stores the result in the relay cluster.
+"""
 
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
@@ -37,11 +39,13 @@ REQUIRED_VERIFY_PRIVILEGES: Final[PrivilegeNeeds] = (
     PrivilegeNeed(purpose="read all tables", both=("SELECT",)),
     *SEE_REPLICATION,
 )
-"""The required privileges. Without SELECT on `*.*`, a server hides tables, and a missing table
-would go unnoticed.
+"""The MySQL privileges that `kingbus instance verify` needs on both compared servers. Without
+SELECT on `*.*`, a server hides tables, and a missing table would go unnoticed.
 """
 _TABLE_LISTING_PASSES_MAX: Final = 5
-"""How often the tables are listed, to find those that were created or renamed during the run."""
+"""The maximum number of times that `kingbus instance verify` lists the servers' tables. The listing
+is repeated to find tables that were created or renamed during the comparison.
+"""
 _FINDING_TEXTS_BY_VERDICT: Final = {
     DIFFERENT: COMPARISON_REASON_PREFIX + " that {} differs",
     MISSING: COMPARISON_REASON_PREFIX + " that {} is missing",
@@ -51,8 +55,8 @@ _FINDING_TEXTS_BY_VERDICT: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyOptions:
-    """The options of `kingbus instance verify`. Without `reference_address`, the reference server
-    is the source.
+    """The options of `kingbus instance verify`, which compares the data of the server at `address`
+    with the server at `reference_address`, or with the source if that is empty.
     """
 
     address: str
@@ -64,15 +68,18 @@ class VerifyOptions:
 
 @dataclass(slots=True)
 class VerifyReport:
-    """The result of `kingbus instance verify`. `recorded` is a sentence that says whether the relay
-    cluster has stored the result.
+    """The result of comparing two database servers' tables with `kingbus instance verify`.
+    `recorded` is a sentence for the operator that says whether the relay cluster has stored the
+    result.
     """
 
     address: str
     against: str
     tables: list[TableComparisonResult] = field(default_factory=list)
     error: str = ""
-    """The reason why the run could not finish, or an empty string if it finished."""
+    """The reason why the comparison of the two servers could not finish, or an empty string if it
+    finished.
+    """
     recorded: str = ""
 
     @property
@@ -81,8 +88,9 @@ class VerifyReport:
 
 
 class Verification:
-    """One run of `kingbus instance verify`. It blocks, and raises KingbusError only if it cannot
-    begin.
+    """One run of `kingbus instance verify`, which compares the tables of two database servers. The
+    run blocks, and raises KingbusError only if the comparison cannot begin; later errors go into
+    the report.
     """
 
     def __init__(
@@ -112,8 +120,8 @@ class Verification:
             pair = stack.enter_context(closing(ServerPair(servers, source, self._bar)))
             try:
                 self._compare_all_tables(pair)
-                # Wait for replication once more, because the replica's applier may have stopped at
-                # a row that looked equal.
+                # Wait once more until replication has caught up, to notice a replica whose SQL
+                # thread has stopped with an error on a row that the comparison found equal.
                 pair.catch_up()
                 if [it.query_start_time() for it in servers] != [it.started for it in facts]:
                     self._report.error = "a server was restarted during the comparison"
@@ -154,9 +162,9 @@ class Verification:
     def _connect_to_source(
         self, stack: ExitStack, servers: list[Server], facts: list[DatabaseServerFacts]
     ) -> Server | None:
-        """Find or open the connection to the source, or return None if the source is down.
-
-        Two replicas can be compared without the source.
+        """Return a connection to the replication source, reusing one of `servers` if it is the
+        source. Return None if the source is down, because two replicas can be compared without the
+        source.
         """
         if not self._options.reference_address:
             return servers[1]
@@ -172,11 +180,11 @@ class Verification:
         )
 
     def _report_observations(self, servers: list[Server]) -> int:
-        """Report the restarts and replication filters of both servers to the relay, which may mark
-        a server as suspected of having diverged.
+        """Report the start times and replication filters of both compared servers to the relay
+        cluster, which may then mark a server as possibly having different data from the source.
 
-        Return the number of the verified server's latest mark, so that this run does not clear a
-        later mark.
+        Return the sequence number of the latest such mark on the verified server, so that a
+        successful comparison does not clear a mark that is set later.
         """
         channel, api = self._options.channel, self._member.api
         nodes = api.get_binlog_server_nodes(channel=channel)["nodes"]
@@ -192,7 +200,9 @@ class Verification:
         except AdminApiError as error:
             if error.status != HTTPStatus.FORBIDDEN:
                 raise
-            return 0  # A read-only API role can compare servers, but cannot record anything.
+            # The caller's admin API role is read-only, which allows comparing servers but not
+            # storing results.
+            return 0
         return own["suspect_number"]
 
     def _compare_all_tables(self, pair: ServerPair) -> None:
@@ -229,7 +239,9 @@ class Verification:
     def _list_tables_to_compare(
         self, pair: ServerPair
     ) -> dict[Table, tuple[list[Table], ListedTable]]:
-        """List the chosen tables of both servers, each with its name at either server."""
+        """List the tables of both servers that match `--tables`. Each table maps to its name on
+        each server, which may differ in letter case, and to the reference server's metadata for it.
+        """
         folds = [bool(it.rows("SELECT @@lower_case_table_names")[0][0]) for it in pair.servers]
         own, other = map(list_tables, pair.servers)
         twins = {_lowercase_table_name(table): table for table in own} if any(folds) else {}
@@ -252,8 +264,9 @@ class Verification:
         return dict(sorted(found.items(), key=lambda item: str(item[0])))
 
     def _check_source_is_unchanged(self) -> None:
-        """Withdraw the differences found if a failover happened, since replicas may then be ahead
-        of the old source.
+        """If a failover replaced the source during the comparison, set the report's error and mark
+        all unequal tables as not compared. Replicas may then be ahead of the old source, so the
+        differences prove nothing.
         """
         try:
             if self._fetch_source_address() == self._source_address:

@@ -1,4 +1,6 @@
-"""Compares one table: chunks of rows first, then buckets, rows and columns where those differ."""
+"""Compares one table on two database servers for `kingbus instance verify`. Checksums of key ranges
+are compared first, and a differing range is narrowed down to single rows and columns.
+"""
 
 import random
 import time
@@ -36,20 +38,21 @@ EQUAL, DIFFERENT, MISSING, EXTRA, NOT_COMPARED = (
 )
 KEYS_SHOWN_MAX: Final = 5
 _CHUNK_ATTEMPTS_MAX: Final = 8
-"""How many consecutive times the checksum query for a range of rows may fail, as happens while the
-table is altered.
+"""`kingbus instance verify` gives up on a table after this many consecutive failures to compare a
+range of its rows. Such failures happen while the table is being altered.
 """
 _UNDECIDED_SECONDS_MAX: Final = 30.0
 _SAMPLES_WITHOUT_PROGRESS_MAX: Final = 3 * SAMPLES_TO_PROVE_DIFFERENCE
-"""The maximum number of repeated reads of both servers that may decide no row as equal or
-different. The limit allows for reads that prove nothing because the rows were just written.
+"""When rows look different on two servers, they are read repeatedly to rule out replication lag.
+The comparison may give up after more than this many consecutive reads that prove no row equal or
+different, as happens if the rows are constantly written.
 """
 _FIRST_CHUNK_ROWS: Final = 1000
 _CHUNK_ROWS_MAX: Final = 200_000
 _CHUNK_TARGET_SECONDS: Final = 0.15
 _BLOCKING_CHUNK_SECONDS: Final = 0.04
-"""The target duration in seconds of one checksum query for engines other than InnoDB. It is short
-because a read blocks writes in those engines.
+"""The target duration in seconds of one checksum query on a table whose engine is not InnoDB. The
+duration is short because a read blocks writes in such engines, for example MyISAM.
 """
 _LISTED_ROWS_MAX: Final = 20_000
 _COLUMN_HASHES_PER_QUERY: Final = 2000
@@ -63,7 +66,9 @@ _RowValuesByKey = dict[Key, tuple[Any, ...]]
 
 @dataclass(slots=True)
 class TableComparisonResult:
-    """The result for one table. `keys` describes the first rows that were found to differ."""
+    """The result of comparing one table on two database servers. `verdict` is a word such as
+    `equal` or `different`, and `keys` describes the first rows that were found to differ.
+    """
 
     table: str
     verdict: str
@@ -79,7 +84,9 @@ class _UndecidedError(KingbusError):
 
 
 class TableComparison:
-    """The comparison of one table, whose name at each server is in `names`."""
+    """Compares the definition and the rows of one table on two database servers. `names` has the
+    table's name on each server, because the letter case may differ.
+    """
 
     def __init__(self, pair: ServerPair, names: Sequence[Table], bar: ProgressBarUpdate) -> None:
         self._pair = pair
@@ -93,7 +100,12 @@ class TableComparison:
         self._engines: set[str] = set()
 
     def run(self) -> TableComparisonResult | None:
-        """Compare the table; None if it has been dropped. Raises ServerLostError and LagError."""
+        """Compare the table on both servers, retrying refused queries, and return the result.
+        Return None if the table no longer exists on either server.
+
+        Raises ServerLostError if a connection breaks, and LagError if replication does not catch
+        up.
+        """
         while True:
             try:
                 return self._attempt_comparison()
@@ -148,8 +160,9 @@ class TableComparison:
         queries = ChecksumQueryBuilder(
             own, other, [server.dialect() for server in self._pair.servers]
         )
-        # Start the table over only if the index by which it is read has changed. After other DDL,
-        # the ranges that were already compared are still valid.
+        # Restart the comparison at the table's first row only if DDL has changed the index by which
+        # the rows are read. After other DDL, the key ranges that were already compared remain
+        # valid.
         if queries.order != self._order:
             self._order, self._after, verdict.rows = queries.order, None, 0
         verdict.keys = []
@@ -168,8 +181,9 @@ class TableComparison:
         return list(map(read_definition, self._pair.servers, self._names))
 
     def _read_stable_definitions(self) -> list[ComparedTableDefinition | None]:
-        """Read both table definitions until they agree, or differ for longer than replication lag
-        explains.
+        """Read the table's definition from both servers and return both definitions. If they
+        differ, read again until they agree, or until the difference has lasted too long to be
+        replication lag.
         """
         last, total, deadline = None, 0, time.monotonic() + _UNDECIDED_SECONDS_MAX
         while True:
@@ -188,8 +202,9 @@ class TableComparison:
             _sleep_random_moment()
 
     def _compare_chunks(self, queries: ChecksumQueryBuilder) -> bool:
-        """Compare the checksums of the table's remaining key ranges, and stop at the first range
-        that differs. Return True if all ranges are equal.
+        """Compare the table's rows on both servers by checksum, one key range at a time, resuming
+        after the last compared range. Return False at the first range that really differs, and True
+        if all ranges are equal.
         """
         goal = _CHUNK_TARGET_SECONDS if self._engines == {"INNODB"} else _BLOCKING_CHUNK_SECONDS
         while True:
@@ -208,8 +223,9 @@ class TableComparison:
                     "a JSON document exceeds max_allowed_packet; raise that limit"
                 )
             seconds = max(self._pair.run_seconds, goal / 4)
-            # Require a second matching read if the source is busy and logs statements, because a
-            # wrong value may then match once by chance; see `RowDifferenceEvidence`.
+            # If the source is being written to and uses statement-based logging, require the
+            # checksums to match twice. A wrong value on the replica may then match once by chance;
+            # see `RowDifferenceEvidence`.
             needs_second = not (is_quiet or self._pair.logs_rows)
             is_equal = totals[0] == totals[1] and (
                 not needs_second or self._pair.read_after_catch_up(read)[0] == totals
@@ -224,8 +240,9 @@ class TableComparison:
             self._chunk_rows = max(1, min(int(self._chunk_rows * goal / seconds), _CHUNK_ROWS_MAX))
 
     def _compare_buckets(self, queries: ChecksumQueryBuilder, chunk: str) -> bool:
-        """Find the rows that look different in a key range whose checksums differ, and read them
-        again to decide. Return True if all of them turn out to be equal.
+        """Examine the key range `chunk`, whose checksums differ between the two servers: find the
+        differing rows by checksums of hash buckets, and read those rows again to rule out
+        replication lag. Return True if all rows turn out to be equal.
         """
         if not queries.key:
             return self._compare_without_key(queries, chunk)
@@ -382,11 +399,11 @@ class TableComparison:
                 _sleep_random_moment()
 
     def _read_locked(self, query: str, *, waits: bool) -> list[QueryResultRows] | None:
-        """Run a query on both servers while its rows are locked, or return None if that is
-        impossible.
+        """Run `query` on both compared servers while its rows are locked against writes at the
+        source, and return both results. Return None if the rows cannot be locked.
 
-        A session that waits for one lock while it holds another can cause a deadlock. So `waits`
-        may be true only for the lookup of one row by its primary key.
+        `waits` allows waiting for a lock. It may be true only for the lookup of one row by its
+        primary key, because waiting for one lock while holding another can cause a deadlock.
         """
         if self._pair.source is None:
             return None
@@ -417,7 +434,10 @@ def _index_rows_by_key(result: QueryResultRows, key_width: int) -> _RowValuesByK
 
 
 def _find_differing_rows(results: Sequence[QueryResultRows], key_width: int) -> _RowValuesByKey:
-    """Return the rows that are not the same in all results, each with its largest values."""
+    """Compare several results of the same query, and return the rows that differ or are missing in
+    some result. The first `key_width` columns identify a row, and each key maps to the largest of
+    its value tuples.
+    """
     keyed = [_index_rows_by_key(result, key_width) for result in results]
     return {
         key: max(each[key] for each in keyed if key in each)

@@ -1,12 +1,12 @@
-"""Spans: runs of small entries that readers take as one batch, and the notes about them.
+"""Merges small Raft log entries into groups of about 1 MiB, called spans, so that binlog readers
+fetch them in one read.
 
-A relay that keeps up with its source stores about one entry for each transaction. A span joins
-about a MiB of such entries, so that a reader pays once for all of them. Notes only make that
-faster: without them the same entries are joined while they are read. See decisions/0060-spans.md.
-
+A relay that keeps up with its source stores about one log entry per transaction, which would be
+slow to read one by one. Stored summaries of the spans make reading faster still; without them, the
+entries are merged while they are read. See decisions/0060-spans.md.
 | module | contains |
 |---|---|
-| `runs` | which rows can be joined, and the joined row |
-| `layout` | where the packets of joined entries lie, and the batch made of them |
-| `reading` | rows and batches of spans, from the database and the log |
+| `runs` | which entries can be merged, and the merged metadata |
+| `layout` | where the merged entries' MySQL packets lie on disk |
+| `reading` | reading spans from the database and the Raft log |
 """

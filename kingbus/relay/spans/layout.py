@@ -22,8 +22,9 @@ from kingbus.relay.served_batch import ServedBatch, TransactionReceiveTimes
 from kingbus.state.command import LENGTH_PREFIX_BYTES
 
 LAYOUT_BYTES_MAX: Final = 16 << 20
-"""The maximum decompressed size of a stored layout, which says where the packets of merged Raft log
-entries lie. The limit is far above the size needed for even the smallest transactions.
+"""The maximum decompressed size of a `SpanPacketLayout`, the stored record of where a group of Raft
+log entries lies on disk. A larger record counts as damaged; even a group of tiny transactions needs
+far less.
 """
 
 _INDEX, _LENGTH, _PLACE, _TRANSACTIONS, _RECEIVED, _CAUGHT_UP = _COLUMNS = range(6)
@@ -31,11 +32,12 @@ _INDEX, _LENGTH, _PLACE, _TRANSACTIONS, _RECEIVED, _CAUGHT_UP = _COLUMNS = range
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SpanPacketLayout:
-    """Describes where the MySQL packets of a span (a group of small Raft log entries that is read
-    at once) lie on disk.
+    """Records where on disk the MySQL packets of a group of small Raft log entries lie, so that a
+    binlog reader can fetch them all at once.
 
-    `meta` describes the merged batch, and `crc` is the CRC32 of its packets. `entries` has one
-    array row for each of `_COLUMNS`, with a number for each entry.
+    `meta` describes the merged batch of events, and `crc` is the CRC32 of its packets. `entries` is
+    a two-dimensional array with one column per log entry, and one row for each property in
+    `_COLUMNS`, such as index and length.
     """
 
     meta: EventBatch
@@ -46,10 +48,10 @@ class SpanPacketLayout:
     def from_log_entries(
         cls, entries: Sequence[Entry], places: Sequence[int]
     ) -> tuple[Self, bytes]:
-        """Merge consecutive small Raft log entries, and return their layout and their concatenated
-        MySQL packets.
+        """Merge consecutive small Raft log entries with binlog events, and return a record of their
+        locations on disk together with their concatenated MySQL packets.
 
-        `places` are the offsets at which the entries' data ends in their segment files.
+        `places` has the file offset at which each entry's data ends.
         """
         datas = [entry.data for entry in entries]
         heads = np.frombuffer(b"".join([data[:LENGTH_PREFIX_BYTES] for data in datas]), "<u4")
@@ -71,8 +73,9 @@ class SpanPacketLayout:
         return cls(meta=meta, entries=np.array(columns, np.int64), crc=crc32(packets)), packets
 
     def concatenate_layout(self, other: Self, packets: bytes) -> "SpanPacketLayout":
-        """Return the layout of these Raft log entries followed by the entries of `other`, whose
-        MySQL packets are `packets`.
+        """Return a record of disk locations that covers this group of Raft log entries followed by
+        the group `other`. `packets` are the MySQL packets of `other`, needed to extend the
+        checksum.
         """
         return SpanPacketLayout(
             meta=_merge_batch_metadata(
@@ -114,7 +117,8 @@ class SpanPacketLayout:
         )
 
     def encode(self) -> bytes:
-        """Encode the layout for storage. Numbers are stored as differences, which compress to a
+        """Serialize and compress this record of where a group of Raft log entries lies on disk.
+        Each number is stored as the difference from the previous number, which compresses to a
         tenth.
         """
         stored = SpanLayout(meta=self.meta, crc=self.crc)
@@ -129,7 +133,9 @@ class SpanPacketLayout:
 
     @classmethod
     def decode(cls, data: bytes) -> Self | None:
-        """Decode a stored layout, or return None if it is damaged."""
+        """Decode a record of where a group of Raft log entries lies on disk from the bytes that
+        `encode` produced, or return None if they are damaged.
+        """
         try:
             if zstandard.frame_content_size(data) > LAYOUT_BYTES_MAX:
                 return None
@@ -169,7 +175,9 @@ def _merge_batch_metadata(metas: Sequence[EventBatch], lengths: Sequence[int]) -
 
 
 def _merge_gtid_ranges(whole: EventBatch, metas: Sequence[EventBatch]) -> None:
-    """Add the GTIDs of all `metas` to `whole`, in order and in as few runs as possible."""
+    """Add the GTID ranges of all the event batches `metas` to the merged batch `whole`, in binlog
+    order, joining ranges with consecutive numbers.
+    """
     runs = [(run.uuid, run.tag, run.first, run.last) for meta in metas for run in meta.gtid_runs[:]]
     uuid, tag, first, last = runs[0]
     for next_uuid, next_tag, next_first, next_last in runs[1:]:
@@ -184,8 +192,9 @@ def _merge_gtid_ranges(whole: EventBatch, metas: Sequence[EventBatch]) -> None:
 
 
 def _rebase_offsets(parts: Sequence[bytes], sizes: Sequence[int]) -> bytes:
-    """Concatenate arrays of offsets, each relative to its own part, into offsets relative to the
-    first part.
+    """Concatenate arrays of 32-bit offsets into consecutive blocks of data, adding to each offset
+    the total size of the preceding blocks. `parts` has one encoded array per block, and `sizes` has
+    the blocks' sizes.
     """
     before = np.cumsum(sizes) - sizes
     counts = np.fromiter(map(len, parts), np.int64, len(parts)) // 4

@@ -45,7 +45,9 @@ class SpanMetadataStore(Protocol):
 
 
 class SpanEntryReader(Protocol):
-    """The Raft log's methods that are needed to read a group of small entries (a span) at once."""
+    """The methods of the Raft log store that are needed to read many small log entries at once, as
+    a single batch of binlog events.
+    """
 
     def read_with_offsets(
         self, lo: int, hi: int, max_bytes: int
@@ -57,8 +59,8 @@ class SpanEntryReader(Protocol):
 
 
 class SpanReader:
-    """Reads spans, which are groups of small Raft log entries that a reader takes as one batch.
-    This class is thread-safe.
+    """Reads groups of small Raft log entries (spans) as single batches of binlog events, which is
+    faster than reading each entry. This class is thread-safe.
     """
 
     def __init__(self, database: SpanMetadataStore, log: SpanEntryReader) -> None:
@@ -68,11 +70,12 @@ class SpanReader:
     def rows(
         self, channel: int, after_index: int, limit: int, *, join_after: int, visible_index: int
     ) -> tuple[list[IndexedRow], list[IndexedBatchMetadata]]:
-        """Return the metadata of the Raft log entries after `after_index` as two lists.
+        """Return the metadata of the binlog events after Raft log index `after_index`, as two
+        consecutive lists.
 
-        The first list has the single entries up to the next span (a merged group with a stored
-        summary), and the second has the spans from there on. Only spans between `join_after` and
-        `visible_index` are used.
+        The first list describes single log entries, up to the first group of entries that has a
+        stored summary and can be read at once. The second list describes such groups from there on.
+        Only groups between the indexes `join_after` and `visible_index` are used.
         """
         first = max(after_index, join_after) + 1
         notes = self._database.spans(channel, first, min(limit, SPAN_SUMMARIES_PER_READ))
@@ -117,8 +120,10 @@ class SpanReader:
         return None if opened is None else BinlogContentSummary.decode(opened)
 
     def read_span_batch(self, channel: int, row: IndexedBatchMetadata) -> ServedBatch:
-        """Read the merged Raft log entries that `row` describes, as one batch of binlog events.
-        Raises CompactedError or StorageErrors.
+        """Read the group of small Raft log entries whose metadata is `row`, and return them as one
+        batch of binlog events.
+
+        Raises CompactedError if the entries were purged, and StorageError.
         """
         indexes = row.entries
         if not indexes:
@@ -135,13 +140,15 @@ class SpanReader:
                 indexes = self._list_span_entry_indexes(channel, row)
         layout, packets = self.read_and_merge_entries(indexes)
         if len(packets) != row.batch_row.bytes:
-            # The size differs because some of the merged entries were purged meanwhile.
+            # The packets read do not have the recorded total size, because some of these Raft log
+            # entries were purged during the read.
             raise CompactedError
         return layout.build_merged_batch(packets)
 
     def _list_span_entry_indexes(self, channel: int, row: IndexedBatchMetadata) -> list[int]:
-        """List the Raft log indexes of the entries that were merged into `row`, by reading each
-        entry's own database row.
+        """List the indexes of the Raft log entries that make up the merged batch of binlog events
+        `row`, by querying the database for each entry's metadata. Raises CompactedError if all were
+        purged.
         """
         found: list[int] = []
         first = row.merged_from_index

@@ -18,16 +18,17 @@ from kingbus.relay.served_rows import IndexedBatchMetadata
 from kingbus.state.steady_batches import SINGLE_GTID_INTERVAL_STRUCT
 
 SPAN_BYTES: Final = 1 << 20
-"""Small Raft log entries are merged into one group (a span) until the group has this many bytes,
-the size of a batch of events under load.
+"""Small Raft log entries are merged for reading until the group (a span) has this many bytes, which
+is the size of a single entry when the source is busy.
 """
 SPAN_ENTRIES: Final = 8192
-"""A group of merged Raft log entries (a span) covers at most this many log indexes. Other channels'
-entries count too, because reads pass over them.
+"""A group of Raft log entries that is merged for reading (a span) covers at most this many log
+indexes. Interleaved entries of other replication channels count too, because a read must pass over
+them.
 """
 SMALL_BYTES: Final = 256 << 10
-"""Raft log entries of this size or more are not merged with their neighbours for reading. Their
-overhead is small, and they may be sent straight from disk.
+"""Raft log entries of at least this many bytes are not merged with their neighbours for reading.
+They are efficient to read alone, and can be sent to a replica straight from disk.
 """
 
 _NO_GTIDS: Final = GtidSet().encode()
@@ -37,16 +38,17 @@ IndexedRow = tuple[int, BatchRow]
 
 
 def is_mergeable_row(row: BatchRow) -> bool:
-    """Return whether this batch of events is small and regular enough to be merged with its
-    neighbours for reading.
+    """Return whether the Raft log entry with the metadata `row` may be merged with its neighbours
+    for reading. It must be small, begin with a new transaction, and follow no missing binlog
+    events.
 
-    The caller must also check that the batch's last transaction ends in the batch.
+    The caller must also check that the entry's last transaction ends within the entry.
     """
     return (
         row.bytes < SMALL_BYTES
         and not (row.first_transaction or row.begins_in_transaction or row.gap_before)
-        # Check the batch's size against its binlog positions. They disagree if the batch was
-        # shortened, or holds part of a large event.
+        # Require the stored bytes to match the range of binlog positions. They do not match if the
+        # batch of events was truncated, or holds only part of a large event.
         and row.bytes == row.end_position - row.start_position + PACKET_EVENT_OFFSET * row.packets
     )
 
@@ -65,17 +67,19 @@ def can_merge_with_previous(before: BatchRow, row: BatchRow) -> bool:
     return (
         before.end_position == row.start_position
         and before.file == row.file
-        # Do not mix anonymous transactions with transactions that have GTIDs. A replica's stream
-        # skips a batch by its GTID set, which omits anonymous transactions.
+        # Do not merge anonymous transactions with transactions that have GTIDs. A batch is skipped
+        # for a replica that has the batch's whole GTID set, which would wrongly skip the anonymous
+        # transactions too.
         and (before.gtids == _NO_GTIDS) == (row.gtids == _NO_GTIDS)
     )
 
 
 def group_mergeable_rows(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[IndexedRow], bool]]:
-    """Group consecutive small batches of events that can be merged, and yield each group with a
-    flag that says whether it is mergeable.
+    """Divide the metadata of consecutive Raft log entries into groups that can be read at once.
+    Yield (group, True) for small mergeable entries, and ([entry], False) for any other entry.
 
-    The last row is not yielded: it only shows whether the transaction before it has ended.
+    The last item of `rows` is not yielded; it only shows whether the previous entry ends with a
+    complete transaction.
     """
     run: list[IndexedRow] = []
     size = 0
@@ -99,8 +103,9 @@ def group_mergeable_rows(rows: Sequence[IndexedRow]) -> Iterator[tuple[list[Inde
 
 
 def merge_rows_into_spans(rows: Sequence[IndexedRow], after: int) -> list[IndexedBatchMetadata]:
-    """Convert the database's metadata of batches of events to `IndexedBatchMetadata` objects,
-    merging small batches after the Raft log index `after` where possible.
+    """Convert database rows that describe Raft log entries into `IndexedBatchMetadata` objects.
+    Consecutive small entries after the log index `after` become one object, so that their binlog
+    events are read at once.
     """
     alone = sum(index <= after for index, _ in rows[:-1])
     found = [IndexedBatchMetadata(*each) for each in rows[:alone]]
@@ -137,8 +142,8 @@ def merge_batch_rows(rows: Sequence[BatchRow]) -> BatchRow:
 
 
 def _union_encoded_gtid_sets(encoded: Sequence[bytes]) -> GtidSet:
-    """Return the union of encoded GTID sets, without decoding them if they are consecutive single
-    intervals.
+    """Return the union of binary-encoded GTID sets. In the common case that each set is one
+    interval that continues the previous set, the sets are not decoded one by one.
     """
     found = GtidSet()
     if set(map(len, encoded)) == {SINGLE_GTID_INTERVAL_STRUCT.size}:

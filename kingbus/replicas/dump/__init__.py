@@ -1,17 +1,17 @@
-"""The stream of events to one replica.
-
+"""Implements the binlog dump, the stream of events that a replica requests with COM_BINLOG_DUMP or
+COM_BINLOG_DUMP_GTID.
 | module | contains |
 |---|---|
-| `request` | what a client asks for |
-| `start_search`, `start`, `mariadb_start` | where a dump starts, or why it is refused |
-| `head_start`, `source_reports` | replicas that are ahead of the relay, and what the source has |
-| `same_server` | refuses a copy of the source |
-| `dump`, `session` | the dump, and which events it sends |
-| `gap_stops` | the error at an accepted gap |
-| `made_events`, `adapter` | artificial events, and events that a client does not know |
-| `emptier` | empty transactions for those that a recovery of MariaDB leaves out |
-| `output` | the packets of a dump |
-| `filtered_output`, `transaction_bounds` | dumps with `--tables` |
-| `prepared_search`, `trigger_search` | what those look up in the earlier log |
-| `shared_sender`, `next_packets` | what is sent to all dumps at the end of the log together |
+| `request` | the client's request |
+| `start_search`, `start`, `mariadb_start` | the start position, or the reason for a refusal |
+| `head_start`, `source_reports` | handling of replicas that are ahead of the relay |
+| `same_server` | refusal of a replica with the source's identity |
+| `dump`, `session` | the sending loop, and the choice of events to send |
+| `gap_stops` | the error for a replica that needs transactions the relay never received |
+| `made_events`, `adapter` | generated events, and replacement of unsupported events |
+| `emptier` | empty transactions in place of those that a MariaDB recovery skips |
+| `output` | writing MySQL packets to the socket |
+| `filtered_output`, `transaction_bounds` | streams that are limited to some tables (`--tables`) |
+| `prepared_search`, `trigger_search` | the table filter's lookups in earlier binlog events |
+| `shared_sender`, `next_packets` | sending new events to all caught-up replicas together |
 """

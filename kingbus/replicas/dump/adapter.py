@@ -1,4 +1,6 @@
-"""Replaces or leaves out the events of a MariaDB source that a client does not know."""
+"""Replaces or omits MariaDB binlog events whose types a replication client does not understand,
+according to the capability level that the client announced.
+"""
 
 import numpy as np
 
@@ -9,8 +11,8 @@ from kingbus.replicas.dump.request import DumpRequest
 
 
 class MariadbEventAdapter:
-    """Replaces or omits the MariaDB events that one dump's client does not understand. The object
-    keeps state, because an omitted event may continue in the next batch of packets.
+    """Replaces or omits the MariaDB binlog events that one replication client does not understand.
+    The object keeps state, because a large omitted event may continue in the next batch of packets.
     """
 
     def __init__(self, request: DumpRequest) -> None:
@@ -25,20 +27,24 @@ class MariadbEventAdapter:
 
     @property
     def is_needed(self) -> bool:
-        """Whether MariaDB has event types that this client does not know."""
+        """Whether this replication client lacks support for any MariaDB binlog event type, so that
+        its events must be checked before they are sent.
+        """
         return bool(self._to_change.any())
 
     def adapt_unsupported_events(
         self, pieces: list[DumpOutputPiece], batch: ServedBatch, *, crc: bool
     ) -> list[DumpOutputPiece]:
-        """Return the dump's output `pieces` with every event that the client does not understand
-        replaced or omitted.
+        """Take the packets and events `pieces` that are about to be sent to a replication client,
+        and return them with each unsupported MariaDB event replaced or omitted.
 
-        Unknown events of 16 MiB or more are always omitted. Only ANNOTATE_ROWS, a comment, can be
-        so long, and these clients do not compute positions from lengths.
+        An unsupported event of 16 MiB or more is always omitted. That is safe because only
+        ANNOTATE_ROWS, a comment, can be so long, and these clients do not compute positions from
+        event lengths.
         """
         packets = np.flatnonzero(self._to_change[batch.event_types] & batch.begins_event)
-        # Packets before the index `held` belong to an omitted event from the previous batch.
+        # `held` counts the packets at the start of this batch that must be dropped, because they
+        # continue a large unsupported event that was omitted from the previous batch.
         held = 0
         if self._leaves_out:
             held = batch.next_event_packet(-1)

@@ -1,14 +1,13 @@
-"""Performs a binlog dump: reads the log, sends events, and waits for more, with heartbeats.
+"""Streams binlog events to one replica: reads them from the relay's log, sends them, and waits for
+more while sending heartbeats.
 
-`session` decides what is sent, `start_search` where a dump starts, and `output` makes
-packets. A batch is sent as it is stored, except for its packets' sequence numbers, which numpy
-writes into a copy of limited size; a packet larger than that is sent without a copy. If the numbers
-are right already, nothing is copied, and a batch that need not be examined goes from the log's file
-to the socket. A slow replica delays only itself: a dump holds one batch (a span of about 1 MiB,
-or one entry) and one output buffer, and waits for the sink.
+`start_search` finds the start position, `session` chooses the events, and `output` writes the
+packets. Stored MySQL packets are sent unchanged except for their sequence ids, and straight from
+disk if those already fit. A slow replica delays only itself, and holds one batch of events (usually
+about 1 MiB) and one output buffer in memory.
 
-A dump reads only what was visible when it asked, and always reads its current row again. If that
-row was shortened meanwhile, it has nothing more to send.
+Only complete transactions are read. The metadata of the current batch is fetched again on each
+round, because the batch may have been extended or shortened for readers meanwhile.
 """
 
 import math
@@ -76,12 +75,12 @@ semi-sync commits fast. A replica that has only reconnected needs fewer bytes, s
 throttled.
 """
 GATHER_BYTES: Final = 64 << 10
-"""A dump collects small groups of events up to this many bytes, and sends them to the replica
+"""Small writes of binlog events to a replica are buffered up to this many bytes, and then sent
 together.
 """
 ASK_BYTES: Final = 1 << 20
-"""The number of bytes sent to a semi-sync replica before an acknowledgement is requested. It is
-about one Raft log entry under load.
+"""While a semi-sync replica is catching up, the relay requests an acknowledgement after about this
+many bytes instead of after every transaction. This is about one Raft log entry under load.
 """
 HEARTBEAT_SECONDS_MIN: Final = 0.001
 """The smallest heartbeat period that a replica can be configured with."""
@@ -99,16 +98,18 @@ async def run_dump(
     sender: SharedSender | None = None,
     reports: SourceReports | None = None,
 ) -> None:
-    """Send the requested binlog events to a client. Only a dump that has an end returns.
+    """Stream the requested binlog events to a replica. The call returns only for a request that
+    stops by itself, such as a non-blocking dump.
 
-    The caller ends the stream: with an EOF packet if this function returns, and with an ERR packet
-    if it raises DumpRefusedError. Both are numbered `progress.next_sequence`. If `catch_up` is
-    None, there is no cluster to ask, so this node's log counts as complete. `sender` and `reports`
-    must belong to `relay`.
+    The caller must then send an EOF packet, or an ERR packet after DumpRefusedError, with the
+    sequence id `progress.next_sequence`. `catch_up` is used to wait until this node has the
+    cluster's newest events; if it is None, the local binlog counts as complete. `sender` and
+    `reports` must belong to the same replication channel as `relay`.
     """
     if request.end is not None:
-        # A point-in-time recovery needs no catching up with the cluster, because a node that knows
-        # the recovery's end has applied the log up to that end.
+        # For a point-in-time recovery, cut the binlog off at the recovery's target. There is no
+        # need to wait for newer events from the Raft leader, because a node that knows the target
+        # already has all events before it.
         relay, catch_up, sender = _log_ending_at(request.end, relay, progress), None, None
     start = StartSearch(
         relay, request, identity=identity, progress=progress, sink=sink, reports=reports
@@ -169,8 +170,9 @@ class _Dump:
     ) -> None:
         self.session = session
         self.place = relay.state.visible
-        """The position up to which the dump has sent the log. It is kept current while the shared
-        sender, which serves all caught-up replicas together, serves this dump.
+        """The binlog position up to which events were sent to this replica. It is kept current only
+        while `SharedSender`, which serves all caught-up replicas together, is sending for this
+        stream.
         """
         self._sender = sender
         self._relay = relay
@@ -187,20 +189,24 @@ class _Dump:
                 relay=relay,
             )
         self._progress = progress
-        self._index = 0  # This is the index of the Raft log entry that is being sent.
+        self._index = 0  # The index of the Raft log entry whose binlog events are being sent.
         # This many packets of the current Raft log entry have been sent or skipped.
         self._packet = 0
         visible = relay.state.visible
-        # Remember where the log ended when the dump began, to recognize transactions that arrive
-        # later.
+        # Remember the newest binlog file and Raft log index at the time the replica connected, to
+        # recognize transactions that arrive later.
         self._newest = visible.file, visible.index
-        # Raft log entries up to this index are read one at a time instead of in joined groups.
+        # Small Raft log entries are normally merged into larger reads. Entries up to this index are
+        # read one by one instead, because the replica's stream may have to stop among them.
         self._alone_until = 0
         self._pace = relay.pacing.create_reader_throttle(free_bytes=UNTHROTTLED_BYTES)
         self._read: tuple[tuple[int, int], ServedBatch] | None = None
 
     async def open(self, begin: DumpStart) -> None:
-        """Send the opening events of the dump, and find the first stored packet to send."""
+        """Send the replica the events that open a binlog stream (ROTATE and FORMAT_DESCRIPTION),
+        and seek to the start position `begin`. Raises DumpRefusedError if the replica must be
+        refused.
+        """
         file = begin.file
         self.session.update_gtid_positions_for_file(file, self._relay.state)
         description: bytes | memoryview = file.description
@@ -232,9 +238,9 @@ class _Dump:
         self._progress.file, self._progress.position = file.served_name, begin.position
 
     async def _record_first_transaction(self, file: FileRow) -> None:
-        """Tell the session the GTID of the first transaction in the file, from which it infers
-        whether the replica has read this file before. Only the first rows of the log's index are
-        searched.
+        """Pass the GTID of the binlog file's first transaction to `DumpSession`, which infers from
+        it whether the replica has read this file before. Only the file's first `ROWS` batches of
+        events are searched.
         """
         for row in await self._relay.read_rows(file.first_index - 1, ROWS):
             if row.batch_row.file != file.ordinal:
@@ -250,8 +256,8 @@ class _Dump:
         row = await self._find_start_row(begin)
         if row is None:
             if begin.file.cut_position and self.session.is_unpurged_in(self._relay.state):
-                # No events are stored between the purged part of the file and the requested
-                # position.
+                # The relay has no events between the purged beginning of this binlog file and the
+                # replica's start position, so start at the file's first stored event.
                 return
             raise self.session.purged()
         if self._filtered is not None and (
@@ -264,7 +270,8 @@ class _Dump:
             return
         self._index, self._packet = row.index, row.batch_row.packets
         if begin.position > row.batch_row.end_position:
-            # The requested position follows a gap in the file, and no later event is readable yet.
+            # The replica's start position lies after a part of the binlog file that the relay never
+            # received, and no later event is available yet.
             return
         packet = (await self._read_batch_cached(row)).find_packet_at_position(begin.position)
         if packet is not None:
@@ -273,7 +280,10 @@ class _Dump:
             raise self.session.build_inside_event_error()
 
     async def _find_start_row(self, begin: DumpStart) -> IndexedBatchMetadata | None:
-        """Find the index row with the start position, and send heartbeats during the search."""
+        """Return the metadata of the batch of binlog events that contains the replica's start
+        position, or None. Heartbeats are sent during the lookup, so that the replica does not time
+        out.
+        """
         found: IndexedBatchMetadata | None = None
         failure: Exception | None = None
         ended = trio.Event()
@@ -304,8 +314,8 @@ class _Dump:
         return found
 
     async def stream_events(self) -> None:
-        """Send the log to the replica in order, and wait for new transactions at the end of the
-        log.
+        """Send binlog events to the replica in order, waiting for new transactions whenever it has
+        caught up. Return only if the request is non-blocking or its UNTIL position is reached.
         """
         is_bounded = self._request.until is not None
         while True:
@@ -327,15 +337,16 @@ class _Dump:
                 if row.merged_from_index and self.session.may_end_in_row(
                     row, is_new=self._was_added_during_dump(row)
                 ):
-                    # The dump may end inside this group of Raft log entries. Read the entries one
-                    # at a time, so that the replica gets every transaction up to that point.
+                    # The replica's stream may have to stop within this batch, which is merged from
+                    # several Raft log entries. Read those entries one by one, so that the replica
+                    # gets every transaction before the stopping point.
                     self._alone_until, moved = row.index, True
                     break
                 moved |= await self._send_row(row)
             await self._out.flush()
-            # Hand the dump to the shared sender, which serves all caught-up replicas together, as
-            # soon as possible. Under load the log grows during each iteration, so an iteration that
-            # finds nothing new may never come.
+            # After sending events, read on only if the replica cannot yet be handed to
+            # `SharedSender`, which serves all caught-up replicas together. Waiting for a round
+            # without new events would not work, because a busy source never pauses.
             if moved and not self._can_use_shared_sender(visible):
                 await self._keep_alive()
                 continue
@@ -363,8 +374,8 @@ class _Dump:
             raise self.session.purged()
 
     def _was_added_during_dump(self, row: IndexedBatchMetadata) -> bool:
-        """Return whether the row of the log's index covers events that arrived after the dump
-        began.
+        """Return whether the batch of binlog events that `row` describes reached the relay after
+        this replica started its stream.
         """
         return (row.batch_row.file, row.index) > self._newest
 
@@ -430,7 +441,10 @@ class _Dump:
     async def _enter_next_file(
         self, file: FileRow, left: FileRow | None, row: IndexedBatchMetadata
     ) -> None:
-        """Move the dump on to the next binlog file, which starts with `row`."""
+        """Switch the replica's stream to the next binlog `file`, whose first batch of events is
+        `row`, and queue the events that announce the new file. Raises DumpRefusedError if the
+        replica cannot continue there.
+        """
         session = self.session
         self._progress.state = STATE_FINISHED_FILE
         session.update_gtid_positions_for_file(file, self._relay.state)
@@ -448,10 +462,11 @@ class _Dump:
             raise refusal
 
     async def _send_whole_row(self, row: IndexedBatchMetadata, file: FileRow) -> None:
-        """Send all packets of an index row, directly from the log's file to the socket if possible.
+        """Send the replica a whole batch of binlog events unchanged, straight from disk to the
+        socket if possible.
 
-        Heartbeats are inserted until the stored packets' sequence numbers are the expected ones.
-        That saves renumbering the packets, even if they have to be read.
+        Heartbeats are inserted until the connection's packet sequence id matches the ids in the
+        stored packets, so that the packets need no renumbering.
         """
         session, out = self.session, self._out
         self._progress.unsent_time = row.batch_row.last_time or self._progress.unsent_time
@@ -461,8 +476,9 @@ class _Dump:
             beats = 0
         packets: PacketFile | None = None
         if out.next_sequence == row.batch_row.first_sequence and not self._is_batch_cached(row):
-            # Send directly from the file only if the events have checksums. Otherwise nobody would
-            # notice damage to bytes that the relay does not read.
+            # Send straight from disk only if the binlog events have checksums. The relay does not
+            # verify bytes that it does not read, so only the replica's checksum test would detect
+            # damage.
             packets = self._relay.stored(row) if file.start.checksum_algorithm else None
         if packets is None or not await out.send_from_file(
             packets, row.batch_row.packets, self._relay.in_thread
@@ -484,8 +500,9 @@ class _Dump:
         from one batch of binlog events. Also update the last GTID and the lag that the status shows
         for this replica.
         """
-        # Estimate the lag from the batch's first event, unless that event is misleadingly old: it
-        # may have been sent before an idle period, or be the first event of a file.
+        # Measure the replica's lag from the time of the batch's first event. Use the last event
+        # instead if the batch was already partly sent or starts a binlog file, because its first
+        # event may then be misleadingly old.
         is_whole = row.index != self._index and not batch.batch_metadata.HasField("file_start")
         oldest = batch.batch_metadata.first_time if is_whole else batch.batch_metadata.last_time
         self._progress.unsent_time = oldest or self._progress.unsent_time
@@ -504,11 +521,11 @@ class _Dump:
             self._progress.last_transaction = transaction
 
     def _ack_request_packet(self, batch: ServedBatch, row: IndexedBatchMetadata) -> int:
-        """Return after how many packets to request a semi-sync acknowledgement, or 0 for no
-        request.
+        """Return after how many MySQL packets of this batch the semi-sync replica is asked for an
+        acknowledgement, or 0 for no request.
 
-        A request is made at the end of the log, and otherwise after ASK_BYTES. An acknowledgement
-        covers all earlier transactions, so not every transaction needs its own.
+        A request is made for the newest transaction, and otherwise about every ASK_BYTES, because
+        an acknowledgement covers all earlier transactions.
         """
         out, meta = self._out, batch.batch_metadata
         is_last = row.index >= self._relay.state.visible.index
@@ -522,7 +539,7 @@ class _Dump:
 
     async def _read_batch_cached(self, row: IndexedBatchMetadata) -> ServedBatch:
         if self._read is None or not self._is_batch_cached(row):
-            # Free the old batch before reading the next batch, to limit memory use.
+            # Free the previous batch of binlog events before reading the next, to limit memory use.
             self._read = None
             self._read = (row.first, row.index), await self._relay.read_batch(row)
         return self._read[1]
@@ -538,7 +555,9 @@ class _Dump:
 
     @property
     def next_heartbeat_time(self) -> float:
-        """The time at which the next heartbeat is due, one period after the last packet."""
+        """The time at which the next heartbeat must be sent to the replica, one heartbeat interval
+        after the last packet, or infinity if no heartbeat may be sent now.
+        """
         return (
             self._out.sent_at + self.heartbeat_interval
             if self.session.can_send_heartbeat
@@ -546,7 +565,9 @@ class _Dump:
         )
 
     async def _keep_alive(self) -> None:
-        """Send a heartbeat while many events are skipped, so that the source does not seem dead."""
+        """Send a heartbeat if one is due while the relay is skipping transactions that the replica
+        already has, so that the replica does not time out.
+        """
         if self.session.is_skipping and trio.current_time() >= self.next_heartbeat_time:
             await self._send_heartbeat()
 
@@ -575,8 +596,9 @@ class _Dump:
             await self._send_heartbeat()
 
     def _can_use_shared_sender(self, visible: ReadableBinlogEnd) -> bool:
-        """Return whether this dump has sent everything up to `visible` and can be handed to the
-        shared sender, which serves all caught-up replicas together. `visible` may be stale.
+        """Return whether this replica has been sent all events up to the binlog position `visible`,
+        and can be handed to `SharedSender`, which serves all caught-up replicas together. Newer
+        events may have arrived since `visible`.
         """
         if self._sender is None or self._request.non_blocking or not self._out.can_send_nowait:
             return False

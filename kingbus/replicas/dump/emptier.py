@@ -1,8 +1,8 @@
-"""Sends empty transactions in place of the transactions that a point-in-time recovery of MariaDB
-omits.
+"""During a point-in-time recovery of MariaDB, replaces the transactions that the operator chose to
+skip with empty transactions in the binlog stream.
 
-MariaDB has a GTID position and no GTID set, so it cannot be told beforehand to skip single
-transactions.
+Unlike MySQL, MariaDB tracks only the last GTID of each domain, so it cannot be told beforehand to
+skip single transactions.
 """
 
 from typing import Final
@@ -23,14 +23,17 @@ from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, S
 _IS_OUTSIDE_TRANSACTION: Final = np.isin(
     np.frombuffer(kinds.KIND_OF_EVENT_TYPE, np.uint8), (kinds.FILE, kinds.INCIDENT)
 )
-"""For each event type, whether such an event can follow a transaction without being part of it."""
+"""For each binlog event type code, whether such an event (for example ROTATE or INCIDENT) belongs
+to no transaction, and so must still be sent when the transaction before it is emptied.
+"""
 
 
 class TransactionEmptier:
-    """Replaces chosen transactions of one dump with empty transactions.
+    """Replaces the transactions with the given GTIDs by empty transactions in the binlog stream to
+    a MariaDB server that is being recovered.
 
-    The emptier must see every batch of the dump, since a transaction may continue in the next
-    batch.
+    Every batch of events must pass through this object, because a transaction may continue in the
+    next batch.
     """
 
     def __init__(self, gtids: GtidSet) -> None:
@@ -40,8 +43,9 @@ class TransactionEmptier:
     def empty_omitted_transactions(
         self, pieces: list[DumpOutputPiece], batch: ServedBatch, *, crc: bool
     ) -> list[DumpOutputPiece]:
-        """Return the dump's output `pieces` with each transaction that is to be omitted reduced to
-        its GTID event and a COMMIT.
+        """Take the packets and events `pieces` that are about to be sent to a restored MariaDB
+        server, and return them with each transaction that the recovery skips reduced to its GTID
+        event and a COMMIT.
         """
         starts, found = batch.transaction_packets, list[DumpOutputPiece]()
         for piece in pieces:
@@ -72,9 +76,11 @@ class TransactionEmptier:
 
 
 def _empty_transaction(batch: ServedBatch, packet: int, *, crc: bool) -> list[GeneratedEvent]:
-    """Build an empty transaction with the GTID of the event in `packet`.
+    """Build the two events of an empty MariaDB transaction (GTID and COMMIT) that replaces the
+    transaction whose GTID event is in `packet`.
 
-    The result is no longer than any stored transaction, so the replica's position never runs ahead.
+    The replacement is never longer than the original, so the replica's binlog position never gets
+    ahead of the real position.
     """
     gtid, crc_bytes = batch.event(packet), CRC_BYTES * crc
     header, end = EventHeader.decode(gtid), batch.position_of(packet)

@@ -1,7 +1,7 @@
-"""The output of a dump whose user may see only some tables.
+"""Sends the binlog to a replica whose user account may see only some tables (`--tables`).
 
-Every stored packet must pass through `filtering`. This output therefore never sends directly from a
-file, and never uses the shared sender.
+Every event must pass through the table filter in `filtering`, so events are never sent straight
+from disk, nor shared with other replicas' streams.
 """
 
 from bisect import bisect_right
@@ -36,9 +36,9 @@ from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.trigger_search import find_views_and_triggers
 
 HEARTBEAT_SPACING_BYTES: Final = 64 << 20
-"""Inside a transaction, clients other than servers get heartbeats only at positions that are
-multiples of this size. Debezium resumes by counting events, heartbeats included, so every dump must
-send the same heartbeats.
+"""While the table filter drops a long transaction's events, a CDC client gets heartbeats only at
+binlog positions that are multiples of this size. Debezium resumes by counting events, including
+heartbeats, so they must be the same after a reconnect.
 """
 _TRIGGER_SEARCH_HOLD_SECONDS: Final = 2.0
 """For how many seconds the table filter holds back the first events of a transaction while it
@@ -48,8 +48,8 @@ none of it should have been sent.
 
 
 class FilteredOutput(DumpOutput):
-    """Sends only the events of the user's tables. Call `switch_to_current_file` at the start of
-    each file.
+    """Sends a replica only the binlog events of the tables that its user account may see
+    (`--tables`). Call `switch_to_current_file` at the start of each binlog file.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class FilteredOutput(DumpOutput):
         self._request = request
         self._session = session
         self._names = session.artificial_events
-        self._file = 0  # This is the ordinal number of the binlog file that is being sent.
+        self._file = 0  # The relay's sequence number of the binlog file that is being sent.
         self._tables = request.tables
         self._relay = relay
         self._adapter = MariadbEventAdapter(request)
@@ -80,20 +80,22 @@ class FilteredOutput(DumpOutput):
 
     @property
     def file_name(self) -> str:
-        """The client's name for the file that is being sent."""
+        """The name under which the replica knows the binlog file that is being sent."""
         return self._names.file_name
 
     def start_at(self, position: int) -> None:
-        """Suppress output before this position of the current file. Earlier events may still be
-        read.
+        """Send the replica nothing before `position` in the current binlog file. Earlier events may
+        still be read, because the table filter needs the start of the transaction.
         """
         self._position = self.stream.out.start = position
 
     def add(self, events: Sequence[GeneratedEvent]) -> None:
-        """Queue artificial events for sending.
+        """Queue events that the relay has generated, such as heartbeats and ROTATE, for sending to
+        the replica.
 
-        A replica stops if a heartbeat's position is behind the position that it has counted, so the
-        replica's position is corrected before such a heartbeat.
+        Filtering may have added bytes, so that the position which the replica has counted is too
+        high. That position is corrected before a heartbeat, because a replica stops if a
+        heartbeat's position is behind its own.
         """
         out = self.stream.out
         for made in events:
@@ -109,7 +111,9 @@ class FilteredOutput(DumpOutput):
             super().add(self._names.build_position_reset(position))
 
     def switch_to_current_file(self) -> None:
-        """Switch to the binlog file that the session has just begun, for all following packets."""
+        """Adopt the name, checksum setting and server version of the binlog file that the replica's
+        stream has just entered, for filtering all following events.
+        """
         # Copy the file name and event format from the session instead of sharing them, because the
         # session switches to the next file's name before this file's last events have been filtered
         # and sent.
@@ -192,7 +196,8 @@ class FilteredOutput(DumpOutput):
         held_until = trio.current_time() + _TRIGGER_SEARCH_HOLD_SECONDS
 
         async def pause() -> None:
-            # Send the held-back events now, because a heartbeat must not overtake them.
+            # The search for triggers is taking long, so send the transaction's filtered events that
+            # were held back. The replica needs heartbeats, and those must not overtake the events.
             if trio.current_time() > held_until:
                 for step in self.stream.out.drain_packets():
                     if isinstance(step, FilteredPackets):
@@ -234,8 +239,8 @@ class FilteredOutput(DumpOutput):
         )
 
     async def _keep_alive(self) -> None:
-        """Send a heartbeat or a filler event if one is due while a long transaction is filtered
-        out.
+        """Send the replica a heartbeat or a harmless filler event if its heartbeat period has
+        passed, so that it does not time out while the table filter drops a long run of events.
         """
         request, made, out = self._request, self._names, self.stream.out
         period = request.heartbeat_period_s
@@ -243,7 +248,8 @@ class FilteredOutput(DumpOutput):
             return
         if request.is_server and not self._gathered and self.stream.is_in_transaction:
             if out.is_for_mysql and not out.stamps:
-                # MySQL would turn a heartbeat into a ROTATE, in the middle of the transaction.
+                # Keep the connection alive with a filler event. A MySQL replica would record a
+                # heartbeat as a ROTATE in its relay log, in the middle of the transaction.
                 event = build_filler_event(
                     0, self._position, server_id=self._session.server_id, crc=made.crc
                 )

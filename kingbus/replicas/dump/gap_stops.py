@@ -1,8 +1,9 @@
-"""Stops a replica at a gap in the log, unless the replica already has the missing transactions.
+"""Builds the errors that stop a replica when it needs transactions that the relay never received,
+and whose loss an operator has accepted (a gap).
 
-A gap consists of transactions that the relay never received, and whose loss an operator has
-accepted. A replica that attaches by file and position does not report its GTIDs, so it is always
-stopped, and an operator attaches it again after the gap. This module does no I/O.
+A replica that already has those transactions continues. A replica that uses file and position does
+not report its GTIDs, so it is always stopped, and an operator must restart it after the gap. This
+module does no I/O.
 """
 
 from itertools import pairwise
@@ -17,7 +18,9 @@ from kingbus.state.gaps import missing_before
 from kingbus.texts import escape_and_truncate
 
 _QUOTED_GTID_SET_CHARS_MAX: Final = 250
-"""The longest GTID set that an error quotes. A replica shows only 512 characters of an error."""
+"""The GTID set in an error message to a replica is cut to this many characters, because a replica
+shows only 512 characters of an error.
+"""
 
 
 def error_for_gap_before_file(

@@ -1,13 +1,11 @@
-"""Decides whether the relay will receive the transactions of a replica that is ahead of the relay.
+"""Decides whether a replica that has transactions which the relay lacks should wait for the relay
+to catch up, or be refused.
 
-This module does no I/O. A source refuses such a replica because it knows that it never wrote those
-transactions. A relay can learn that only from its source, so it sends error 1236 only on the
-evidence of a report about the source.
-
-The replica may just have been moved from the source. But it may also be a former primary, which
-would skip the transactions that the source writes under the same GTIDs, so it is not served at
-once. The receiver's lag cannot decide the question either: a stalled link looks like an idle
-source.
+A MySQL source refuses such a replica at once with error 1236. The relay does so only if a report on
+its source shows that the transactions will never arrive, because the replica may just have been
+moved from that source. The replica is not served in the meantime: it may be a former primary, which
+would skip different transactions with the same GTIDs. The relay's own lag proves nothing, because a
+stalled connection looks like an idle source. This module does no I/O.
 """
 
 from enum import Enum, auto
@@ -20,19 +18,20 @@ from kingbus.relay.served_rows import ServedState
 from kingbus.replicas.dump.source_reports import SourceReport
 
 CLOCK_TOLERANCE_SECONDS: Final = 2
-"""The tolerance for comparing the source's clock with event times, which are both rounded down to
-seconds.
+"""An event counts as written after a replica connected only if its timestamp is more than this many
+seconds later, because event times and the source's clock are both rounded down to seconds.
 """
 
 
 class ArrivalForecast(Enum):
-    """Whether the relay will receive the transactions that a replica has in advance of the
-    relay.
+    """The forecast for a replica that is ahead of the relay: whether the relay will still receive
+    the replica's extra transactions from the source.
     """
 
     COMING = auto()
-    """The source has the replica's extra transactions. For a replica that attaches by position, the
-    source has more than the relay.
+    """The source has the transactions by which the replica is ahead of the relay, so they will
+    arrive. For a replica that uses file and position, it is only known that the source has more
+    than the relay.
     """
     PENDING = auto()
     """It is not known yet whether the source has the replica's extra transactions, but the relay is
@@ -58,9 +57,11 @@ def _has_unreceived_gtids(coming: GtidSet, executed: GtidSet) -> bool:
 
 
 class AheadReplicaTracker:
-    """Tracks a replica that is ahead of the relay.
+    """Tracks a waiting replica that has transactions which the relay lacks, to decide whether those
+    will still arrive from the source.
 
-    The replica connected at the time `arrived`, on trio's clock, when the log was in `state`.
+    `arrived` is the time on trio's clock at which the replica connected, and `state` is the relay's
+    state at that time.
     """
 
     def __init__(self, state: ServedState, arrived: float) -> None:
@@ -70,8 +71,9 @@ class AheadReplicaTracker:
         known.
         """
         self._session = state.source
-        # A log restored from a backup continues in a new epoch (series of binlog files) even with
-        # the same source, so its epoch cannot identify the source.
+        # Remember the current epoch (the series of binlog files from one source), to notice a
+        # change of source. Skip this for a relay restored from a backup, which starts a new epoch
+        # even with the same source.
         is_restored = state.source is None or not state.source.member_id
         self._epoch = None if is_restored else state.files[-1].epoch
         self._was_coming = False
@@ -87,12 +89,11 @@ class AheadReplicaTracker:
     def forecast_arrival(
         self, extra: GtidSet | None, report: SourceReport, state: ServedState
     ) -> ArrivalForecast:
-        """Decide from a report about the source whether the replica's extra transactions will
-        arrive.
+        """For a replica that is ahead of the relay, decide from `report`, the source's current
+        state, whether the relay will still receive the replica's extra transactions.
 
-        `extra` holds the replica's GTIDs that `state` lacks, or is None if the replica asks by
-        position. A source that falls silent has not lost anything yet, so the replica goes on
-        waiting.
+        `extra` has those GTIDs, or is None if the replica uses file and position. If the source had
+        them and then stops answering, they still count as coming.
         """
         self.record_source_clock(report)
         found = self._forecast_from_report(extra, report, state)
@@ -129,9 +130,11 @@ class AheadReplicaTracker:
         return ArrivalForecast.PENDING if report.is_receiving else ArrivalForecast.UNKNOWN
 
     def is_confirmed_by_source(self, state: ServedState) -> bool:
-        """Return whether the source had the replica's transactions and has stayed connected since.
+        """Return whether the source reported having the transactions by which the replica is ahead,
+        and the relay has stayed connected to the source since.
 
-        Otherwise the source may have lost them meanwhile, and written others under the same GTIDs.
+        After a reconnect, the source may have lost those transactions and written others under the
+        same GTIDs.
         """
         return self._was_coming and state.source is self._session
 
@@ -145,5 +148,7 @@ class AheadReplicaTracker:
         )
 
     def is_file_from_other_source(self, file: FileRow) -> bool:
-        """Return whether `file` belongs to another source than the one at the replica's arrival."""
+        """Return whether the binlog `file` comes from a different source server than the source
+        that the relay had when the replica connected.
+        """
         return self._epoch is not None and file.epoch != self._epoch

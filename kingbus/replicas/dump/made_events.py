@@ -1,7 +1,8 @@
-"""The artificial events of a dump: ROTATE, FORMAT_DESCRIPTION, heartbeats, MariaDB's GTID_LIST.
+"""Builds the binlog events that the relay itself inserts into a replica's stream: ROTATE,
+FORMAT_DESCRIPTION, heartbeats and MariaDB's GTID_LIST.
 
-They depend on what was last sent to the client: the file's name, whether events end with a
-checksum, and which event types the last FORMAT_DESCRIPTION lists.
+Their content depends on the binlog file being sent: its name, whether its events have checksums,
+and which event types its FORMAT_DESCRIPTION lists.
 """
 
 from dataclasses import dataclass
@@ -30,13 +31,15 @@ of version 2, which have type 41.
 """
 
 HEARTBEAT_V1_POSITION_MAX: Final = 0xFFFF_FFFF
-"""A heartbeat of version 1 has 32 bits for the position."""
+"""The highest binlog position that an original (version 1) heartbeat event can carry, because its
+position field has 32 bits.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GeneratedEvent:
-    """An event that the dump builds itself: an artificial event, or a changed copy of a stored
-    event.
+    """A binlog event that the relay builds for a replica instead of sending it from storage, such
+    as a heartbeat or a modified copy of a stored event.
     """
 
     event: bytes
@@ -44,7 +47,9 @@ class GeneratedEvent:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredPackets:
-    """Packets `first` to `last` - 1 of the current batch, as they are stored."""
+    """An instruction to send the replica the MySQL packets `first` to `last` - 1 of the current
+    batch of binlog events unchanged.
+    """
 
     first: int
     last: int
@@ -54,7 +59,9 @@ DumpOutputPiece = GeneratedEvent | StoredPackets
 
 
 class ArtificialEvents:
-    """Makes the artificial events of one dump."""
+    """Builds the binlog events that the relay inserts into one replica's stream, such as heartbeats
+    and ROTATE, in the format of the binlog file being sent.
+    """
 
     def __init__(self, request: DumpRequest, *, server_id: int) -> None:
         self._server_id = server_id
@@ -64,16 +71,20 @@ class ArtificialEvents:
         self._description = b""
         self.crc = request.checksum == "CRC32"
         self.is_mariadb = False
-        """Whether MariaDB wrote the current file."""
+        """Whether the binlog file that is being sent to the replica was written by a MariaDB
+        server.
+        """
         self.file_name = ""
         """The file name in the last ROTATE event that was sent to the client."""
         self.has_rotated = False
-        """Whether the stored ROTATE at the end of a file was sent, but nothing of the next file
-        yet.
+        """Whether the replica has received the ROTATE event that ends a binlog file, but no event
+        of the next file yet.
         """
 
     def build_rotate_to_file(self, file: FileRow, position: int) -> GeneratedEvent:
-        """Build the artificial ROTATE event that a dump sends at the start of each file."""
+        """Build the artificial ROTATE event that tells the replica that the stream continues at
+        `position` in the binlog `file`, and remember that file's name for later heartbeats.
+        """
         names = self._rising_names
         self.file_name = file.served_name if names is None else names().get_renumbered_name(file)
         self.has_rotated = False
@@ -97,10 +108,11 @@ class ArtificialEvents:
         self.is_mariadb = self._event_types >= MARIADB_EVENT_TYPES_MIN
 
     def build_position_reset(self, position: int) -> list[GeneratedEvent]:
-        """Build a ROTATE and a FORMAT_DESCRIPTION that reset the replica to `position`.
+        """Build a ROTATE and a FORMAT_DESCRIPTION event that set the replica's binlog position to
+        `position` in the current file.
 
-        Only a ROTATE can move a replica that computes its position from event lengths. The replica
-        then starts a new relay log, which needs a FORMAT_DESCRIPTION.
+        A replica that computes its position by adding up event lengths can be moved only by a
+        ROTATE. It then starts a new relay log file, which needs a FORMAT_DESCRIPTION.
         """
         described = format_description_for_dump(self._description, from_start=False)
         return [self._build_rotate(position), GeneratedEvent(event=described)]
@@ -122,21 +134,24 @@ class ArtificialEvents:
 
     @property
     def uses_heartbeat_v2(self) -> bool:
-        """Whether the client accepts heartbeats of version 2, with 64 bits for the position."""
+        """Whether the replica is sent MySQL's version 2 heartbeat events, which have a 64-bit
+        binlog position. Both the replica and the current binlog file's format must support them.
+        """
         knows_v2 = self._event_types >= HEARTBEAT_V2_EVENT_TYPES_MIN and not self.is_mariadb
         return self._accepts_v2 and knows_v2
 
     def can_send_heartbeat(self, position: int) -> bool:
-        """Return whether a heartbeat event can express this position.
+        """Return whether the binlog `position` fits into the heartbeat event version that this
+        replica accepts.
 
-        Version 1 has 32 bits. Past 4 GiB a truncated position looks as if the source had gone back,
-        and the replica would stop for good. Without heartbeats the replica only reconnects.
+        Version 1 has only 32 bits. A truncated position beyond 4 GiB would make the replica stop
+        with an error, whereas without heartbeats it merely reconnects.
         """
         return self.uses_heartbeat_v2 or self._shown_position(position) <= HEARTBEAT_V1_POSITION_MAX
 
     def heartbeat(self, position: int) -> GeneratedEvent:
-        """Build a heartbeat for this position of the current file. Call only if
-        `can_send_heartbeat` is true.
+        """Build a heartbeat event that reports `position` in the current binlog file to the
+        replica. Call this only if `can_send_heartbeat` is true for that position.
         """
         make = heartbeat_v2 if self.uses_heartbeat_v2 else heartbeat_v1
         event = make(
@@ -149,7 +164,9 @@ class ArtificialEvents:
 
 
 def renamed_rotate(event: BytesLike, file_name: str, *, crc: bool) -> bytes:
-    """Return a copy of a stored ROTATE event with another file name and a matching log_pos."""
+    """Return a copy of a ROTATE event that names `file_name` as the next binlog file. The header's
+    end position (log_pos) is adjusted for the changed event length.
+    """
     header = EventHeader.decode(event)
     rotate = Rotate.decode(event, crc_bytes=CRC_BYTES if crc else 0)
     name, old_name = (

@@ -1,8 +1,9 @@
-"""Checks a MariaDB replica's GTID position by MariaDB's own rules, without any I/O.
+"""Checks whether the relay can serve the GTID position that a connecting MariaDB replica requests,
+and finds the binlog file to start in.
 
-As in `check_slave_start_position` and `gtid_find_binlog_file` of MariaDB's sql_repl.cc, each domain
-is checked separately. A domain that the log does not have at the start is checked when its first
-transaction arrives.
+As in `check_slave_start_position` and `gtid_find_binlog_file` of MariaDB's sql_repl.cc, each
+replication domain is checked separately. A domain that the relay's binlog does not have yet is
+checked when its first transaction arrives. This module does no I/O.
 """
 
 from bisect import bisect_left
@@ -33,22 +34,26 @@ from kingbus.state.gaps import purged_before_first_file
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServablePosition:
-    """The result of checking a MariaDB replica's GTID position that the relay can serve."""
+    """The result of accepting a connecting MariaDB replica's GTID position: the binlog file to
+    start in, and the replication domains that cannot be checked yet.
+    """
 
     file: FileRow
-    """The binlog file in which the dump starts."""
+    """The binlog file from which the relay starts sending events to the replica."""
     unknown_domains: frozenset[int]
-    """The domains in the replica's position that the log does not have yet. They come from another
-    or an earlier source of the replica.
+    """The MariaDB replication domains in the replica's GTID position for which the relay has no
+    transactions yet, for example because the replica got them from another source.
     """
 
 
 def check_gtid_start_position(
     position: MariadbGtidPosition, request: DumpRequest, state: ServedState
 ) -> ServablePosition:
-    """Check a MariaDB replica's GTID position, and find the file in which its dump starts.
+    """Check that the relay can serve a connecting MariaDB replica's GTID `position`, and find the
+    binlog file to start sending from.
 
-    Raises DumpRefusedError, or ReplicaAheadOfNodeError if this node may simply lag.
+    Raises DumpRefusedError if needed transactions are purged or missing, and
+    ReplicaAheadOfNodeError if the replica has a GTID that this node may not have received yet.
     """
     executed, ends, files = state.executed, state.mariadb_position.last, state.files
     target = MariadbGtidPosition({**_deleted_domains(state), **position.last})
@@ -99,7 +104,9 @@ def check_gtid_start_position(
 def needs_events_before_file(
     position: MariadbGtidPosition, file: FileRow, state: ServedState, given_up: GtidSet
 ) -> bool:
-    """Return whether a replica at `position` needs transactions from before `file`."""
+    """Return whether a MariaDB replica at the GTID `position` lacks transactions that precede the
+    binlog `file`. Transactions in `given_up`, which an operator has declared lost, do not count.
+    """
     before = decode_cached_gtid_set(state.previous_gtids(file))
     last = mariadb_position_at_end(before, file.fallen)
     passed = domains_past_position(position, before, last)
@@ -138,11 +145,12 @@ def _may_predate_log(key: bytes, sequence: int, file: FileRow, state: ServedStat
 
 
 def _deleted_domains(state: ServedState) -> dict[int, tuple[int, int]]:
-    """Return the domains that the source has deleted, each with its last GTID.
+    """Return the MariaDB replication domains that the source has removed from its binlog state
+    (DELETE_DOMAIN_ID), each with its last server id and sequence number. Replicas need not have the
+    purged transactions of these domains.
 
-    Replicas need not have the purged transactions of these domains. A deleted domain is missing in
-    the GTID_LIST of the source's newest file. Deletion cannot be detected if the relay does not
-    have all of that file, or for a domain with later transactions.
+    A domain counts as removed if the GTID_LIST of the newest binlog file lacks it. Removal is not
+    detected if the relay has only part of that file, or if the domain has later transactions.
     """
     first, newest = state.files[0], state.files[-1]
     if newest.gaps or newest.cut_position or not newest.start.previous_gtids:
@@ -174,10 +182,12 @@ def _is_past_until(until: MariadbGtidPosition | None, domain: int, executed: Gti
 def error_for_new_domain(
     domain: int, had: tuple[int, int], ends: Mapping[int, int]
 ) -> MySQLError | None:
-    """Return the error for a replica whose GTID in a newly seen domain is not in the log, or None.
+    """Check a connected MariaDB replica when the first transaction of a replication `domain`
+    reaches the relay. Return an error if the replica's GTID in that domain is not in the relay's
+    binlog, and otherwise None.
 
-    `had` is the replica's server id and sequence number in the domain. `ends` has the log's last
-    sequence number of each server in that domain.
+    `had` is the server id and sequence number of that GTID. `ends` maps each server id to its last
+    sequence number in the binlog.
     """
     server, sequence = had
     if ends.get(server, 0) >= sequence:
@@ -189,7 +199,9 @@ def error_for_new_domain(
 
 
 def last_sequence_by_server(domain: int, executed: GtidSet) -> dict[int, int]:
-    """Return the last sequence number of each server in a domain, keyed by server id."""
+    """Return, for each server id, the last sequence number that the GTID set `executed` has in the
+    MariaDB replication `domain`.
+    """
     ends: dict[int, int] = {}
     for uuid, _, _, last in executed.runs():
         if is_mariadb_key(uuid) and split_domain_server_key(uuid)[0] == domain:

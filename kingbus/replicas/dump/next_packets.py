@@ -1,9 +1,7 @@
-"""Prepares newly committed binlog packets once for all replicas that have read everything before
-them.
+"""Prepares the MySQL packets of newly committed transactions once for all caught-up replicas.
 
-This module does no I/O. Each form of the packets is built when the first dump needs it: without the
-events that a MariaDB client does not know, with semi-sync headers, and with each starting sequence
-number.
+Variants are built and cached when a replica first needs them: without unsupported MariaDB events,
+with semi-sync headers, or with other packet sequence ids. This module does no I/O.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -41,7 +39,9 @@ RENUMBERED_CACHE_BYTES_MAX: Final = 4 << 20
 MySQL packet sequence numbers, so up to 256 copies may be needed, one for each starting number.
 """
 PYTHON_LOOP_PACKETS_MAX: Final = 32
-"""Up to this many packets are handled in a Python loop, which costs less than calling numpy."""
+"""Up to this many MySQL packets get their sequence ids or semi-sync headers in a plain Python loop,
+which is faster than numpy for so few.
+"""
 
 _EVENT_OFFSET_IN_PACKET: Final = PACKET_HEADER_BYTES + 1
 _pack_semi_sync_header: Final = Struct("<IxBx").pack
@@ -75,14 +75,17 @@ class SharedPackets:
     def adapt_for_mariadb_client(
         self, capability: int, *, annotate: bool, crc: bool
     ) -> "SharedPackets":
-        """Return the packets adapted to a MariaDB client, possibly none; see `mariadb_compat`."""
+        """Return these packets with the MariaDB binlog events that a client of this `capability`
+        level does not understand replaced or omitted. The result may be empty. See
+        `mariadb_compat`.
+        """
         found = self._adapted.get((capability, annotate))
         if found is None:
             data, bounds = np.frombuffer(self.data, np.uint8), self.bounds
             types = data[bounds[:-1] + (_EVENT_OFFSET_IN_PACKET + EVENT_TYPE_OFFSET)]
             kept = ~unsupported_event_types(capability, annotate=annotate)[types]
-            # Only clients without GTID support need replacement events; for newer clients, events
-            # are only omitted.
+            # A MariaDB client without GTID support needs a substitute for each binlog event that it
+            # does not understand. For newer clients, such events are simply omitted.
             if capability < CAPABILITY_GTID:
                 data = data.copy()
                 for packet in np.flatnonzero(~kept).tolist():
@@ -98,8 +101,8 @@ class SharedPackets:
         return found
 
     def with_semi_sync_headers(self, *, ask: bool) -> "SharedPackets":
-        """Return the packets with semi-sync headers. With `ask` the last requests an
-        acknowledgement.
+        """Return these MySQL packets with the two-byte semi-sync header added to each binlog event.
+        With `ask`, the last event requests an acknowledgement from the replica.
         """
         found = self._marked.get(ask)
         if found is None:
@@ -124,7 +127,9 @@ class SharedPackets:
         return found
 
     def with_sequence_numbers(self, sequence: int) -> memoryview:
-        """Return the packets with sequence numbers that start at `sequence`, which is 0 to 255."""
+        """Return these MySQL packets with consecutive protocol sequence ids that start at
+        `sequence` (0 to 255). The result is cached for other replicas that need the same ids.
+        """
         found = self._numbered.get(sequence)
         if found is None:
             if self._numbered and len(self._numbered) * self.size >= RENUMBERED_CACHE_BYTES_MAX:
@@ -159,10 +164,11 @@ class NewlyCommittedPackets:
 
 
 def prepare_newest_packets(batch: AppliedEventBatch) -> NewlyCommittedPackets | None:
-    """Prepare the packets of the batch that was just committed, for dumps that have sent everything
-    before that batch.
+    """Prepare a just-committed batch of binlog events for sending to all replicas that have
+    received everything before it. Return None if the batch ends with a ROTATE, which each replica's
+    stream must handle itself.
 
-    This is a faster equivalent of `next_packets` for ordinary batches (the steady path).
+    This is a faster equivalent of `next_packets` for a single ordinary batch.
     """
     row, packets = batch.row, batch.packets
     type_at = batch.offsets[-1] + _EVENT_OFFSET_IN_PACKET + EVENT_TYPE_OFFSET
@@ -219,9 +225,11 @@ def next_packets(
 def _join_batches(
     end: ReadableBinlogEnd, parts: Sequence[tuple[IndexedBatchMetadata, ServedBatch, int]]
 ) -> NewlyCommittedPackets:
-    """Join the packets of several batches.
+    """Concatenate the MySQL packets of several batches of binlog events, for sending to all
+    caught-up replicas at once.
 
-    Each part is an index row, its batch, and the number of the batch's first packet to send.
+    Each item of `parts` has a batch's metadata, the batch, and the index of its first packet to
+    send. `end` is the binlog position after the last packet.
     """
     packets, gtids = bytearray(), GtidSet()
     offsets: list[int] = []

@@ -1,6 +1,8 @@
-"""Turns a dump's events into MySQL packets, with headers, sequence numbers and semi-sync headers.
+"""Writes binlog events to a replica's connection as MySQL packets, adding packet headers, sequence
+ids and semi-sync headers.
 
-This module owns a dump's only output buffer. It must not depend on which events are sent, or why.
+This module owns the connection's only output buffer for binlog events. It must not depend on which
+events are sent, or why.
 """
 
 from collections.abc import Sequence
@@ -28,15 +30,15 @@ from kingbus.replicas.wire.streams import FileNotSendableError, ThreadRunner
 from kingbus.storage.errors import CorruptRecordError
 
 SEND_SLICE_BYTES: Final = 576 << 10
-"""The number of bytes that a dump copies and sends at once. It is large enough that a typical read
-of 1 MiB takes two sends, and small enough that a thousand stalled replicas hold little more than
-half a gigabyte.
+"""Binlog events are copied and sent to a replica in slices of at most this many bytes. A typical 1
+MiB batch then takes two sends, and a thousand stalled replicas hold only about half a gigabyte.
 """
 NO_ACK_HEADER: Final = bytes((SEMI_SYNC_MAGIC, 0))
 """The semi-sync header of an event that needs no acknowledgement."""
 ACK_REQUEST_SECONDS: Final = 0.25
-"""At the end of the log, a semi-sync replica is asked for at most one acknowledgement in this
-period. No commit waits for the acknowledgement, and reading it costs more than sending a batch.
+"""A caught-up semi-sync replica is asked for at most one acknowledgement in this many seconds. No
+commit waits for these acknowledgements, and reading one costs the relay more than sending the
+events.
 """
 
 
@@ -52,12 +54,15 @@ class DumpSink(Protocol):
 
 @runtime_checkable
 class FileSink(DumpSink, Protocol):
-    """A sink that can also send packets directly from a file; see `streams.SendingSink`."""
+    """A replica connection that can also send MySQL packets straight from a file on disk.
+    `streams.SendingSink` implements it.
+    """
 
     @property
     def can_send_from_file(self) -> bool:
-        """Whether `send_file` works. It does not if the connection needs whole packets in
-        memory.
+        """Whether `send_file` can send binlog events from disk straight to this connection's
+        socket. That is impossible if the packets must be processed in memory, as for TLS or
+        compression.
         """
         ...
 
@@ -66,11 +71,13 @@ class FileSink(DumpSink, Protocol):
 
 @runtime_checkable
 class SinkAtOnce(DumpSink, Protocol):
-    """A sink that can also send without waiting; see `streams.SendingSink`."""
+    """A replica connection that also supports non-blocking writes of MySQL packets.
+    `streams.SendingSink` implements it.
+    """
 
     @property
     def can_send_nowait(self) -> bool:
-        """Whether this connection can send without waiting."""
+        """Whether this replica connection supports non-blocking writes with `send_nowait`."""
         ...
 
     def send_nowait(self, buffer: bytes | bytearray | memoryview) -> bool: ...
@@ -78,21 +85,24 @@ class SinkAtOnce(DumpSink, Protocol):
 
 
 class DumpOutput:
-    """Frames and numbers a dump's packets. Small packets are buffered, so `flush` before any
-    wait.
+    """Wraps binlog events in MySQL packets with consecutive sequence ids, and sends them to one
+    replica. Small packets are buffered, so call `flush` before waiting for more events.
     """
 
     def __init__(
         self, sink: DumpSink, progress: DumpProgress, *, gather_bytes: int, marks: bool
     ) -> None:
-        """Create an output that sends small batches together, up to `gather_bytes`.
+        """Set up the sending of binlog events to the replica connection `sink`. Small packets are
+        buffered up to `gather_bytes`.
 
-        `marks` adds the semi-sync header to each event, so no packet can be sent as it is stored.
+        Set `marks` for a semi-sync replica, to add the semi-sync header to each event.
         """
         self._gather_bytes = gather_bytes
         self.sent_at = trio.current_time()
         self.unasked_bytes = 0
-        """Bytes of stored packets since the last requested acknowledgement."""
+        """The bytes of binlog events sent to a semi-sync replica since it was last asked for an
+        acknowledgement.
+        """
         self.owes_request = False
         """Whether transactions were sent to a semi-sync replica without asking for an
         acknowledgement, so that the next heartbeat must ask for one.
@@ -107,7 +117,8 @@ class DumpOutput:
         self._direct_sink: SinkAtOnce | None = None
         if isinstance(sink, SinkAtOnce) and sink.can_send_nowait:
             self._direct_sink = sink
-        self._unfinished = 0  # This is the size of a buffer that has been sent only in part, or 0.
+        # The size of the last non-blocking write if the socket took only part of it, or 0.
+        self._unfinished = 0
         self.marks = marks
         self._large: LargeSemiSyncEvent | None = None
         self._progress = progress
@@ -116,18 +127,22 @@ class DumpOutput:
 
     @property
     def can_send_from_file(self) -> bool:
-        """Whether the sink may be able to send packets directly from a file, with
-        `send_from_file`.
+        """Whether `send_from_file` may be tried, which sends binlog events from disk straight to
+        the replica's socket.
         """
         return self._file_sink is not None
 
     @property
     def next_sequence(self) -> int:
-        """The sequence number of the next packet, 0 to 255."""
+        """The MySQL protocol sequence id (0 to 255) that the next packet to the replica will
+        get.
+        """
         return self._sequence & 0xFF
 
     def add(self, events: Sequence[GeneratedEvent]) -> None:
-        """Buffer artificial events. Each event must fit into one packet."""
+        """Add events that the relay has generated, such as heartbeats, to the replica's output
+        buffer. Each event must fit into one MySQL packet.
+        """
         for made in events:
             size = 1 + len(made.event) + (SEMI_SYNC_HEADER_BYTES if self.marks else 0)
             assert size < PACKET_PAYLOAD_MAX
@@ -140,25 +155,29 @@ class DumpOutput:
             self._sequence += 1
 
     def add_heartbeat(self, heartbeat: GeneratedEvent) -> None:
-        """Buffer a heartbeat, which also requests an acknowledgement if a request was postponed."""
+        """Add a heartbeat event to the replica's output buffer. If a semi-sync replica has not yet
+        been asked to acknowledge the last transactions, the heartbeat carries that request.
+        """
         self.add([heartbeat])
         if self.owes_request:
             self._gathered[-len(heartbeat.event) - 1] = 1
             self._record_ack_request()
 
     def _record_ack_request(self) -> None:
-        """Record a request for an acknowledgement, after which both sides restart sequence
-        numbers.
+        """Record that the semi-sync replica was asked for an acknowledgement. The semi-sync
+        protocol then restarts the packet sequence ids at 1.
         """
         self._sequence, self.unasked_bytes, self.owes_request = 1, 0, False
 
     async def send(self, events: Sequence[GeneratedEvent]) -> None:
-        """Send the buffered packets and then these artificial events."""
+        """Send the replica any buffered packets, followed by the relay-generated `events`, such as
+        heartbeats.
+        """
         self.add(events)
         await self.flush()
 
     async def flush(self) -> None:
-        """Send all buffered packets."""
+        """Send all buffered MySQL packets to the replica."""
         if self._gathered:
             gathered, self._gathered = self._gathered, bytearray()
             await self._send_to_sink(gathered)
@@ -166,9 +185,10 @@ class DumpOutput:
     async def send_stored(
         self, batch: ServedBatch, first: int, last: int, *, ask: bool = False
     ) -> None:
-        """Send packets `first` to `last` - 1 of a batch. Small packets wait for the next `flush`.
+        """Send the replica the MySQL packets `first` to `last` - 1 of a batch of binlog events.
+        Small amounts stay buffered until the next `flush`.
 
-        With `ask` the last packet requests an acknowledgement from a semi-sync replica.
+        With `ask`, the last packet requests an acknowledgement from a semi-sync replica.
         """
         offsets = batch.offsets
         if self.marks:
@@ -176,8 +196,8 @@ class DumpOutput:
             await self._send_semi_sync(batch, first, last, ask=ask)
             return
         if len(self._gathered) + int(offsets[last] - offsets[first]) <= self._gather_bytes:
-            # Buffer a small range of packets. A single transaction is the usual case for a replica
-            # that has caught up.
+            # These packets fit into the output buffer, so renumber and append them. This is the
+            # usual case for a caught-up replica, which gets one transaction at a time.
             self._gathered += renumber_packets(batch, first, last, self._sequence).data
             self._sequence += last - first
             return
@@ -208,7 +228,10 @@ class DumpOutput:
     async def _send_semi_sync(
         self, batch: ServedBatch, first: int, last: int, *, ask: bool
     ) -> None:
-        """Send stored packets like `send_stored`, adding the semi-sync header to each event."""
+        """Send a semi-sync replica the MySQL packets `first` to `last` - 1 of a batch, adding the
+        semi-sync header to each binlog event. With `ask`, the last event requests an
+        acknowledgement.
+        """
         offsets = batch.offsets
         while first < last:
             if not batch.fits_semi_sync_header(first):
@@ -233,14 +256,16 @@ class DumpOutput:
             await self.flush()
 
     async def _send_large_semi_sync(self, batch: ServedBatch, packet: int) -> None:
-        """Send one packet of a multi-packet event to a semi-sync replica."""
+        """Send a semi-sync replica one stored packet's share of a binlog event that is too large
+        for a single 16 MiB MySQL packet.
+        """
         await self.flush()
         start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
         payload = batch.packets[start + PACKET_HEADER_BYTES : end]
         if self._large is None:
             if not batch.begins_event[packet]:
-                # Skip the empty packet that closes a large event, because the whole event has been
-                # sent.
+                # Skip the stored empty packet that terminates a large binlog event, because the
+                # replica has already received the whole event in repacked form.
                 return
             self._large = LargeSemiSyncEvent(payload)
             payload = payload[1:]
@@ -252,7 +277,9 @@ class DumpOutput:
             self._large = None
 
     async def _send_large_packet(self, batch: ServedBatch, packet: int) -> None:
-        """Send one packet of up to 16 MiB without copying it."""
+        """Send the replica one large MySQL packet of the batch. Only its header is copied, to set
+        the sequence id, because the payload may have 16 MiB.
+        """
         await self.flush()
         start, end = int(batch.offsets[packet]), int(batch.offsets[packet + 1])
         header = bytearray(batch.packets[start : start + PACKET_HEADER_BYTES])
@@ -280,7 +307,8 @@ class DumpOutput:
         try:
             await self._file_sink.send_file(packets, in_thread)
         except KingbusError as error:
-            # Restore the sequence number, because none of the packets was sent.
+            # Sending from the file failed before any packet went out, so reset the MySQL packet
+            # sequence id to its earlier value.
             self._sequence = before
             self._progress.next_sequence = self.next_sequence
             if isinstance(error, FileNotSendableError):
@@ -298,8 +326,8 @@ class DumpOutput:
 
     @property
     def can_send_nowait(self) -> bool:
-        """Whether the sink can send without waiting, as `send_nowait` and `send_heartbeat_nowait`
-        require.
+        """Whether the replica's connection supports non-blocking writes, which `send_nowait` and
+        `send_heartbeat_nowait` require.
         """
         return self._direct_sink is not None
 
@@ -324,8 +352,8 @@ class DumpOutput:
         return self._write_without_waiting(packets.with_sequence_numbers(first), packets.size)
 
     def send_heartbeat_nowait(self, heartbeat: GeneratedEvent) -> bool:
-        """Send a heartbeat without waiting. Return False if bytes remain; then call
-        `send_remaining_bytes` next.
+        """Send the replica a heartbeat event without blocking. Return False if the socket took only
+        part of it; the caller must then call `send_remaining_bytes` next.
         """
         self.add_heartbeat(heartbeat)
         gathered, self._gathered = self._gathered, bytearray()
@@ -342,8 +370,8 @@ class DumpOutput:
         return False
 
     async def send_remaining_bytes(self) -> None:
-        """Send the bytes that `send_nowait` or `send_heartbeat_nowait` could not send without
-        waiting.
+        """Finish a non-blocking write to the replica (`send_nowait` or `send_heartbeat_nowait`)
+        that the full socket took only in part, waiting as long as necessary.
         """
         if self._unfinished:
             assert self._direct_sink is not None
@@ -352,8 +380,9 @@ class DumpOutput:
             self._record_bytes_sent(size)
 
     async def _send_to_sink(self, data: bytearray | memoryview) -> None:
-        # Advance the sequence number before sending. A cancelled sink has either sent the whole
-        # buffer or cannot be used again.
+        # Record the next MySQL packet sequence id before sending, so that a final error packet is
+        # numbered correctly after a cancellation. A cancelled send either completes or leaves the
+        # connection unusable.
         self._progress.next_sequence = self.next_sequence
         await self._sink.send(data)
         self._record_bytes_sent(len(data))

@@ -1,8 +1,9 @@
-"""Finds out whether the table filter emptied an XA transaction prepared before the dump began.
+"""For a replica with a table filter (`--tables`), finds out whether the filter removed all changes
+from an XA transaction that was prepared before the replica connected.
 
-The filter gives the same result on every node, so the earlier log is filtered again, backwards in
-stretches of about one batch. The XA PREPARE is usually in the first stretch. An archived file is
-read from its start.
+The filter is deterministic, so it is run again on the earlier binlog, going backwards in steps of
+about 1 MiB. The XA PREPARE is usually found in the first step. An archived binlog file is read from
+its start.
 """
 
 from collections.abc import Awaitable, Callable
@@ -23,7 +24,10 @@ BACKWARD_SEARCH_STEP_BYTES: Final = 1 << 20
 
 
 class XaPrepareSearch:
-    """A backward search for the XA PREPARE of one XID. `pause` is called between the steps."""
+    """Searches the binlog backwards for the XA PREPARE of the transaction `xid`, to learn whether a
+    replica's table filter removed all its changes. `pause` is called between steps, for example to
+    send heartbeats.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,6 @@
-"""The values that all parts of a dump share: its request, its progress, and its errors."""
+"""Defines the request, the progress and the errors of a binlog dump, the stream of events to one
+replica.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -21,27 +23,25 @@ WAITING_FOR_SOURCE: Final = "Waiting for the relay to receive what the replica h
 STATE_SENDING: Final = "Sending binlog event to replica"
 STATE_FINISHED_FILE: Final = "Finished reading one binlog; switching to next binlog"
 STATE_ALL_SENT: Final = "Source has sent all binlog to replica; waiting for more updates"
-"""The states of a dump. They use the texts of MySQL's SHOW PROCESSLIST where MySQL has such a
-state.
+"""The texts that SHOW PROCESSLIST displays in the State column for a replica's binlog dump. They
+are MySQL's own texts where MySQL has an equivalent state.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DumpRequest:
-    """A client's dump request, together with the settings that the client announced before it.
+    """A client's request for the binlog (COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID), together with
+    the session settings that it made beforehand.
 
-    `kind` is "position" or "gtid". An empty `file_name` means the oldest file, or the file that
-    follows from the GTID set. `checksum` is the algorithm that the client accepts: "CRC32", "NONE",
-    or None if the client did not say.
+    `kind` is "position" or "gtid". An empty `file_name` means the oldest binlog file, or the file
+    that follows from `gtid_set`. `checksum` is the algorithm that the client accepts: "CRC32",
+    "NONE", or None if it did not say. `is_server` is true for a database server, which skips events
+    with its own server id, and false for a CDC client.
 
-    A MariaDB replica that uses GTIDs has a `MariadbGtidPosition` instead of a set.
-    `mariadb_capability` says which MariaDB events the client knows, and `wants_annotations` asks
-    for ANNOTATE_ROWS events. The dump ends at the position `until`, if one is given. With `strict`
-    the replica's position must be in the log exactly, and with `ignores_duplicates` the replica may
-    have received more from another source.
-
-    `is_server` is true for a database server, which skips events with its own server id, and false
-    for a CDC client, which does not.
+    For a MariaDB replica, `gtid_set` is a `MariadbGtidPosition`, `mariadb_capability` says which
+    event types it understands, `wants_annotations` requests ANNOTATE_ROWS events, and `until` is
+    its START SLAVE UNTIL position. `strict` (gtid_strict_mode) requires its GTID to be in the
+    binlog, and `ignores_duplicates` (gtid_ignore_duplicates) allows it to be ahead.
     """
 
     kind: str
@@ -61,39 +61,43 @@ class DumpRequest:
     ignores_duplicates: bool = False
     is_server: bool = False
     semi_sync: bool = False
-    """Whether events get the semi-sync header, with which some request an acknowledgement."""
+    """Whether the replica uses semi-sync replication, so that each binlog event is sent with the
+    header that can request an acknowledgement.
+    """
     end: LogEnd | None = None
-    """For a point-in-time recovery, the position after which nothing is sent, so that the client
-    sees the log as it was then.
+    """For a point-in-time recovery, the binlog position after which the restored server is sent no
+    more events. None for an ordinary replica.
     """
     tables: TablePatterns | None = None
     """The patterns of the tables whose changes the client may receive, or None for all tables."""
     gtids_to_send_empty: GtidSet | None = None
-    """The GTIDs of MariaDB transactions that are sent as empty transactions."""
+    """The GTIDs that a point-in-time recovery of MariaDB must skip. The restored server receives an
+    empty transaction for each of them.
+    """
     open_second_log_reader: Callable[[], ReadableBinlog] | None = None
-    """Opens a second reader of log and archive, for searches in the earlier log. The dump's own
-    reader of the archive can only move forward.
+    """A function that opens a second reader of the binlog, with which the table filter looks up
+    earlier events. The stream's own reader can only move forward through archived files.
     """
     rising_names: Callable[[], MonotonicFileNames] | None = None
-    """A function that provides renumbered file names, whose numbers keep increasing across changes
-    of the source. It is set for connectors, which see these names instead of the normal ones.
+    """A function that provides renumbered binlog file names, whose numbers keep increasing even
+    when the source changes. It is set only for CDC connectors, which are shown these names.
     """
 
     @property
     def sums_event_lengths(self) -> bool:
-        """Whether the replica computes its position by adding up the lengths of events.
+        """Whether the replica computes its binlog position by adding up event lengths, instead of
+        reading it from each event's header.
 
-        MySQL replicas that use file and position do so, and only compare a heartbeat's position
-        with their own. All other clients take the position from each event. These include MariaDB
-        replicas, which have no uuid, and relays, whose uuid has version 5, unlike a server's.
+        Only MySQL replicas that use file and position do so. They are recognized by their server
+        UUID: MariaDB replicas send none, and other kingbus relays send a version 5 UUID.
         """
         return self.kind == "position" and self.replica_uuid[14:15] not in {"", "5"}
 
     def gtids_to_skip(self, given_up: GtidSet) -> ReplicaGtids | None:
-        """Return the GTIDs that the dump skips: the replica's own set, and the transactions that an
-        operator declared lost.
+        """Return the GTIDs that must not be sent to this replica: those that it already has, and
+        `given_up`, which an operator has declared lost.
 
-        Return None for a dump by position.
+        Return None if the replica uses file and position.
         """
         had = self.gtid_set
         return had.union(given_up) if given_up and isinstance(had, GtidSet) else had
@@ -107,12 +111,13 @@ class DumpRequest:
 
 @dataclass(slots=True, kw_only=True)
 class DumpProgress:
-    """The progress of a dump, for status pages. Only the dump writes it.
+    """How far the binlog has been sent to one replica, for status pages. Only the sending code
+    changes it.
 
-    `file_bytes_sent` is the part of `bytes_sent` that went from a file to the socket.
-    `next_sequence` is the number of the next packet, which the caller needs to end the stream.
-    `last_send_time` is on trio's clock. A dump that `needs_no_local_log_file` reads the archive, or
-    has read all that it may, so it keeps no purged file of the log in use.
+    `file_bytes_sent` is the part of `bytes_sent` that went straight from disk to the socket.
+    `next_sequence` is the sequence id for the next MySQL packet, such as a final error.
+    `last_send_time` is on trio's clock. `needs_no_local_log_file` is true if the replica reads
+    archived files or has reached a recovery's target, so that it keeps no purged file open.
     """
 
     state: str = STATE_STARTING
@@ -122,30 +127,40 @@ class DumpProgress:
     file_bytes_sent: int = 0
     last_send_time: float | None = None
     unsent_time: int = 0
-    """The timestamp of the oldest event that is being sent; 0 when everything was sent."""
+    """The timestamp of the oldest binlog event that the replica has not fully received, from which
+    its lag is computed. 0 if everything was sent.
+    """
     next_sequence: int = 1
     last_transaction: tuple[bytes, str, int] | None = None
     needs_no_local_log_file: bool = False
 
     @property
     def last_gtid(self) -> str:
-        """The GTID of the last transaction that was sent at least in part; "" if it has no GTID."""
+        """The GTID of the last transaction that was sent to the replica at least in part, or "" if
+        that transaction is anonymous or none was sent.
+        """
         if self.last_transaction is None or not self.last_transaction[0]:
             return ""
         return format_gtid(*self.last_transaction)
 
 
 class DumpRefusedError(MySQLError):
-    """The MySQL error that ends a dump, before the dump's first event or later."""
+    """An error that is sent to a replica to refuse its request for the binlog, or to end its
+    running binlog stream.
+    """
 
 
 def refused(error: MySQLError) -> DumpRefusedError:
-    """Convert a MySQL error into a DumpRefusedError."""
+    """Wrap a MySQL error as a DumpRefusedError, which ends the replica's binlog stream and is sent
+    to the replica.
+    """
     return DumpRefusedError(error.code, error.sqlstate, error.message, stop=error.stop)
 
 
 def decode_gtid_set(encoded: BytesLike) -> GtidSet:
-    """Decode the GTID set of a dump command. Raises DumpRefusedError (1773) if it is malformed."""
+    """Decode the binary GTID set in a COM_BINLOG_DUMP_GTID command. Raises DumpRefusedError with
+    MySQL error 1773 if it is malformed.
+    """
     try:
         return GtidSet.decode(encoded)
     except MalformedGtidSetError:
@@ -161,10 +176,11 @@ def parse_position(text: str) -> MariadbGtidPosition:
 
 
 class ReplicaAheadOfNodeError(Exception):
-    """The replica is ahead of this node, and is refused unless the node turns out to lag.
+    """A connecting replica has transactions that this relay node lacks. The caller may wait for the
+    node to catch up with the Raft leader or the source, and otherwise sends the replica the error
+    `refusal`.
 
-    The node may lag behind the cluster or the source. `extra` holds the transactions by which the
-    replica is ahead, or is None if the replica asks by file and position.
+    `extra` has those transactions' GTIDs, or is None if the replica uses file and position.
     """
 
     def __init__(self, error: MySQLError, extra: GtidSet | None = None) -> None:

@@ -1,9 +1,8 @@
-"""Refuses a replica that the source would refuse because of its server id or uuid.
+"""Refuses a replica that has the same server id or server UUID as the relay's source.
 
-A server skips events with its own server id, because it takes them for its own. That is why a
-replica compares server id and uuid with those of its source when it connects, and stops if one is
-equal. Behind a relay it only sees the relay's, so the relay compares them with the source's.
-Otherwise the replica would lose every transaction without an error.
+A replica silently skips events that carry its own server id. Normally it detects this conflict when
+it connects to its source, but here it sees only the relay's id and UUID. The relay therefore makes
+the comparison, because the replica would otherwise lose every transaction without an error.
 """
 
 from typing import Protocol
@@ -25,8 +24,8 @@ from kingbus.sql.replica_status import ReplicaStatusValues
 
 
 class ReceiverStatusGetter(Protocol):
-    """A callable that returns the status of the receiver, the task on the leader that pulls the
-    binlog from the source.
+    """A callable that returns the status of the relay's own replication from the source, like SHOW
+    REPLICA STATUS, or None if there is no source.
     """
 
     async def __call__(self) -> ReplicaStatusValues | None: ...
@@ -40,8 +39,9 @@ async def error_for_duplicate_identity(
         return None
     state = relay.state
     if request.replica_uuid in state.source_uuids:
-        # The replica is either a former source that has come back, or a copy of the current source.
-        # Only the copy is refused.
+        # The replica has the UUID of a past or present source. Accept a former source that now
+        # replicates, but refuse a clone of the server from which the relay is currently
+        # replicating.
         status = await receiver() if receiver is not None else None
         if (
             status is None
@@ -57,7 +57,9 @@ async def error_for_duplicate_identity(
 
 
 async def _writer_server_id(relay: ReadableBinlog, file: FileRow) -> int:
-    """Return the server id of the server that wrote the file, or 0 if the file was just purged."""
+    """Return the server id in the binlog file's FORMAT_DESCRIPTION event, which identifies the
+    server that wrote the file. Return 0 if the file was just purged.
+    """
     description: bytes | memoryview = file.description
     if not description:
         try:

@@ -1,19 +1,17 @@
-"""Decides which events a replica gets next.
+"""Decides which binlog events are sent to a replica or skipped, and when its running stream must
+end with an error.
 
-This module decides which of a file's events are sent or skipped, and makes every refusal after the
-dump's start. It does no I/O: index rows, state and events go in, events and packet ranges come out,
-and `dump` sends them. The behaviour follows MySQL's Binlog_sender, as observed on the wire. `start`
-decides where a dump starts, and `made_events` builds the artificial events.
-
-Four things need care:
-* **Skipped events**, which the replica has or which are in a gap of the relay: one heartbeat with
-  their end position is sent right before the next event, and at the end of the log.
-* **Replicas that add up event lengths** take no position from a heartbeat, only from a ROTATE.
-* After a skipped transaction, everything up to the next GTID is skipped too, except a ROTATE. A
-  MySQL source does the same.
-* **File names**: a stored ROTATE has the source's name for the next file. If clients see that file
-  under another name, the event is sent with that name. Its length changes and so does its log_pos,
-  so that the event still starts at the stored position.
+The behaviour follows MySQL's Binlog_sender. This module does no I/O: it returns packet ranges and
+generated events, which `dump` sends. Four rules need care:
+* After events that are skipped, because the replica has them or the relay never received them, one
+  heartbeat reports the new position before the next event or at the end of the binlog.
+* A replica that computes its position by adding up event lengths ignores the position in a
+  heartbeat, and must be moved with a ROTATE.
+* As on a MySQL source, everything between a skipped transaction and the next GTID event is skipped
+  too, except a ROTATE.
+* If the client sees the next binlog file under a different name than the source's, the stored
+  ROTATE is rewritten with that name. Its log_pos is adjusted, so that the event still starts at the
+  stored position.
 """
 
 from collections.abc import Mapping
@@ -65,10 +63,11 @@ most once per this many bytes.
 
 
 class DumpSession:
-    """Tracks one dump's position, and decides which events the dump sends.
+    """Tracks one replica's position in the binlog, and decides which events are sent to it and
+    which are skipped.
 
-    Call `start` until it returns `DumpStart`, then call `open`, and then pass the index rows in log
-    order.
+    Call `start` until it returns a `DumpStart`, then call `open`, and then pass in the batches of
+    events in binlog order.
     """
 
     def __init__(self, request: DumpRequest, *, server_id: int) -> None:
@@ -84,26 +83,30 @@ class DumpSession:
         self._window: MariadbSkippedGtids | None = None
         if isinstance(request.gtid_set, MariadbGtidPosition):
             self._excluded = self._window = MariadbSkippedGtids(request.gtid_set, request.until)
-        # The file and position at which the dump started are kept for error messages.
+        # The binlog file and position at which the replica's stream started, kept because MySQL's
+        # error texts quote them.
         self._first_file = ""
         self._first_position = 0
-        # This is true if the current file may have events that the client does not understand.
+        # Whether the current binlog file may have MariaDB event types that this client does not
+        # understand.
         self._adapts = False
         # This is true if the current file was written by a server with the replica's server id.
         self._shares_id = False
         self._has_position = isinstance(request.gtid_set, MariadbGtidPosition)
-        # The file ordinal and position that the dump has reached in the relay's log.
+        # The number of the binlog file, and the position in it, up to which events were sent to the
+        # replica or skipped.
         self.file = 0
         self.position = 0
         self._skipping = False
         self._owes_heartbeat = False
-        # This is true if the client has received the current file's FORMAT_DESCRIPTION before.
+        # Whether the replica has already read part of the current binlog file on an earlier
+        # connection, and so has seen its FORMAT_DESCRIPTION event.
         self._was_here = False
-        # These are the replica's GTIDs in MariaDB domains that the log does not have yet; see
-        # `mariadb_start`.
+        # The MariaDB replica's GTID (server id, sequence number) in each replication domain for
+        # which the relay has no transactions yet. Each is checked when its domain first appears.
         self._unknown_domains: dict[int, tuple[int, int]] = {}
-        # Heartbeats were last inserted at this file and position to align the packet sequence
-        # numbers.
+        # The binlog file number and position at which heartbeats were last inserted to make the
+        # connection's packet sequence ids match those of the stored packets.
         self._phased = 0, 0
         self._inspected: IndexedBatchMetadata | None = None
         # This caches whether the batch of events in `_inspected` has transactions that the replica
@@ -112,13 +115,17 @@ class DumpSession:
 
     @property
     def artificial_events(self) -> ArtificialEvents:
-        """The builder of the artificial events of the current file."""
+        """The object that builds heartbeat, ROTATE and similar events for this replica, in the
+        format of the current binlog file.
+        """
         return self._made
 
     def start(
         self, state: ServedState, *, caught_up: bool = False
     ) -> DumpStart | ReplicaAhead | WaitForFirstFile:
-        """Decide where the dump starts; see `start.decide_dump_start`. Raises DumpRefusedError."""
+        """Decide at which binlog file and position the replica's stream starts, or that the replica
+        must wait. Raises DumpRefusedError if it must be refused. See `start.decide_dump_start`.
+        """
         return decide_dump_start(self._request, state, caught_up=caught_up)
 
     def skip_given_up_gtids(self, given_up: GtidSet) -> None:
@@ -149,10 +156,9 @@ class DumpSession:
         return [rotate, GeneratedEvent(event=described)]
 
     def open(self, begin: DumpStart, format_description: BytesLike) -> list[GeneratedEvent]:
-        """Start the dump at `begin`, and return the opening artificial events.
-
-        `format_description` is the file's stored FORMAT_DESCRIPTION. A copy is among the returned
-        events only if the dump starts after that event.
+        """Position the replica's stream at `begin`, and return the events to send first: a ROTATE
+        and, if the stream starts in the middle of the binlog file, a copy of that file's
+        `format_description` event.
         """
         file, position = begin.file, begin.position
         self._first_file, self._first_position = file.served_name, position
@@ -185,17 +191,20 @@ class DumpSession:
         return isinstance(request.gtid_set, GtidSet) and not request.file_name
 
     def record_first_transaction(self, transaction: tuple[bytes, str, int]) -> None:
-        """Record the first transaction of the file in which the dump starts.
+        """Infer from `transaction`, the first GTID of the starting binlog file, whether the replica
+        has read part of that file before.
 
-        A replica that has this transaction has already seen the file's FORMAT_DESCRIPTION. If the
-        replica got that event again unchanged, it would drop temporary tables that are still in
+        If so, the file's FORMAT_DESCRIPTION event is later sent in modified form. The original
+        could signal a source restart, and make the replica drop temporary tables that are still in
         use.
         """
         excluded = self._excluded
         self._was_here = excluded is not None and excluded.contains_gtid(*transaction)
 
     def is_unpurged_in(self, state: ServedState) -> bool:
-        """Return whether the log still has everything from the dump's position on."""
+        """Return whether the relay still has all binlog events from this replica's current position
+        on, that is, none of them has been purged.
+        """
         file = state.file(self.file)
         if file is not None:
             return file.cut_position <= self.position
@@ -205,11 +214,12 @@ class DumpSession:
     def enter_next_file(
         self, file: FileRow, *, left: FileRow | None, format_description: BytesLike = b""
     ) -> list[GeneratedEvent]:
-        """Move the dump on to the next file, and return the artificial events for the change.
+        """Move the replica's position to the start of the next binlog `file`, and return the
+        generated events, such as a ROTATE, that announce the change.
 
-        The first events may still refer to the previous file, `left`, which is None if it was
-        purged after its ROTATE was sent. `format_description` is the new file's stored event, and
-        is needed if the replica adds up event lengths.
+        `left` is the previous file, or None if it has been purged; the first returned events may
+        still refer to it. `format_description` is the new file's FORMAT_DESCRIPTION event, which is
+        needed for a replica that computes its position from event lengths.
         """
         assert file.ordinal == self.file + 1
         end_position = self.position if left is None else left.end_position
@@ -222,21 +232,22 @@ class DumpSession:
         return events
 
     def gap_refusal(self, file: FileRow, *, is_new: bool) -> DumpRefusedError | None:
-        """Return the error for a replica that lacks the transactions of a gap before `file`, or
-        None.
+        """Return the error that stops the replica before the binlog `file` if it needs earlier
+        transactions that the relay never received, and otherwise None.
 
-        `is_new` says that the file was added after the dump began.
+        `is_new` says that the file arrived after the replica connected, in which case a MySQL GTID
+        replica is only made to reconnect.
         """
         request = self._request
         may_be_stale = is_new and request.is_server and isinstance(request.gtid_set, GtidSet)
         return error_for_gap_before_file(file, self._excluded, may_be_stale=may_be_stale)
 
     def checksum_refusal(self, file: FileRow, description_bytes: int) -> DumpRefusedError | None:
-        """Return an error if the file has checksums and the client does not know them, or else
-        None.
+        """Return an error if the binlog `file` has event checksums but the client has not announced
+        checksum support, and otherwise None.
 
-        Such a client would take a checksum for the end of an event's data. The error is sent after
-        the ROTATE to this file.
+        Such a client would mistake the checksum for event data. The error is sent after the ROTATE
+        event for this file.
         """
         if self._request.checksum is not None or not file.start.checksum_algorithm:
             return None
@@ -246,7 +257,9 @@ class DumpSession:
         )
 
     def build_inside_event_error(self) -> DumpRefusedError:
-        """Build the error for a requested position at which no event starts."""
+        """Build the error for a replica that asked to start at a binlog position in the middle of
+        an event.
+        """
         return refused(
             errors.position_inside_event(
                 self._first_file, self._first_position, self._first_position
@@ -254,7 +267,9 @@ class DumpSession:
         )
 
     def purged(self) -> DumpRefusedError:
-        """Build the error for a dump whose current file has been purged."""
+        """Build the error for a replica whose current binlog file was purged before it had read the
+        whole file.
+        """
         return refused(
             errors.next_log_not_found(
                 self._first_file, self._first_position, self._made.file_name, self.position
@@ -273,8 +288,8 @@ class DumpSession:
     def error_for_same_server_id(
         self, row: IndexedBatchMetadata, *, is_new: bool
     ) -> DumpRefusedError | None:
-        """Return an error if the replica would silently skip transactions of this index row because
-        they carry the replica's own server id; see `same_server`.
+        """Return an error if the batch of binlog events `row` has transactions that the replica
+        needs but would silently skip, because they carry its own server id. Otherwise return None.
         """
         if not self._shares_id or not would_skip_as_own_events(
             row.batch_row, self._request, is_new=is_new
@@ -308,8 +323,8 @@ class DumpSession:
                 place.advance_to_file_start(before, mariadb_position_at_end(before, file.fallen))
 
     def needs_transaction_order(self, row: IndexedBatchMetadata) -> bool:
-        """Return whether the MariaDB replica's start or stop GTID lies among the transactions of
-        this index row. The caller must then read the row's events and call
+        """Return whether the batch of binlog events `row` reaches a MariaDB replica's start GTID or
+        its START SLAVE UNTIL GTID. If so, the caller must read the batch and pass it to
         `record_transaction_order`.
         """
         window = self._window
@@ -319,8 +334,9 @@ class DumpSession:
         )
 
     def record_transaction_order(self, row: IndexedBatchMetadata, batch: ServedBatch) -> None:
-        """Locate the MariaDB replica's start and stop GTIDs among the committed transactions of
-        this index row, because the order decides which transactions are skipped.
+        """Find where a MariaDB replica's start GTID and START SLAVE UNTIL GTID lie in this batch of
+        binlog events. Only transactions between these two GTIDs are sent, and their order is not
+        known from the batch's GTID set alone.
         """
         assert self._window is not None
         self._inspected = None
@@ -328,8 +344,8 @@ class DumpSession:
             place.advance_over_transactions(batch.list_gtid_ranges_before(row.batch_row.packets))
 
     def _is_before_position(self) -> bool:
-        """Return whether the dump has yet to reach the MariaDB replica's position in some
-        domain.
+        """Return whether the stream is still before a MariaDB replica's start GTID in some
+        replication domain, so that it is passing transactions which the replica already has.
         """
         window = self._window
         return window is not None and bool(window.had.ahead.keys() - self._unknown_domains.keys())
@@ -349,9 +365,10 @@ class DumpSession:
         return None
 
     def check_domain(self, domain: int, ends: Mapping[int, int]) -> None:
-        """Check the replica's GTID in a domain that is new to the log. Raises DumpRefusedError.
+        """Check a MariaDB replica's GTID in a replication `domain` whose first transaction has just
+        reached the relay. Raises DumpRefusedError if that GTID is not in the binlog.
 
-        `ends` is described in `error_for_new_domain`.
+        `ends` maps each server id to its last sequence number in that domain.
         """
         refusal = error_for_new_domain(domain, self._unknown_domains.pop(domain), ends)
         if refusal is not None:
@@ -424,10 +441,10 @@ class DumpSession:
         )
 
     def _has_seen_description(self, batch: ServedBatch) -> bool:
-        """Return whether the client has received the FORMAT_DESCRIPTION of this batch before.
+        """Return whether the replica has read part of this binlog file before, and so has already
+        seen its FORMAT_DESCRIPTION event. `batch` is the file's first batch of events.
 
-        With MariaDB the answer follows from the GTID_LIST, which lists the GTIDs that precede the
-        file.
+        A MariaDB replica has done so if its GTID position is beyond the file's GTID_LIST event.
         """
         had = self._request.gtid_set
         if self._was_here or not isinstance(had, MariadbGtidPosition):
@@ -441,10 +458,11 @@ class DumpSession:
     def _replace_format_description(
         self, pieces: list[DumpOutputPiece], batch: ServedBatch
     ) -> list[DumpOutputPiece]:
-        """Replace the FORMAT_DESCRIPTION in `pieces` by one that does not signal a source restart.
+        """In the events `pieces` that are about to be sent, replace the binlog file's
+        FORMAT_DESCRIPTION with a copy that does not signal a source restart.
 
-        Otherwise the replica would drop temporary tables that it still needs. A MySQL source does
-        the same.
+        Otherwise a replica that has read part of this file before would drop temporary tables that
+        it still needs. A MySQL source does the same.
         """
         head = pieces[0]
         assert isinstance(head, StoredPackets) and not head.first, "a description is never left out"
@@ -473,7 +491,8 @@ class DumpSession:
         return not self._has_skipped_gtids(row)
 
     def _has_skipped_gtids(self, row: IndexedBatchMetadata) -> bool:
-        """Return whether any of the row's transactions is to be skipped. The last result is
+        """Return whether the batch of binlog events `row` has any transaction that must not be
+        sent, for example because the replica already has it. The result for the latest batch is
         cached.
         """
         if self._inspected is not row:
@@ -515,9 +534,10 @@ class DumpSession:
         return missing
 
     def build_alignment_heartbeats(self, count: int) -> list[GeneratedEvent]:
-        """Build `count` heartbeats at the current position, which must be between transactions.
-        They advance the packet sequence number until it matches the stored packets, which can then
-        be sent unchanged.
+        """Build `count` heartbeat events to send to the replica between two transactions.
+
+        Each heartbeat uses up one MySQL packet sequence id, so that the following stored packets
+        already have the ids that the replica expects and need no renumbering.
         """
         self._phased = self.file, self.position
         return [self.heartbeat()] * count
@@ -594,7 +614,10 @@ class DumpSession:
         file: FileRow,
         state: ServedState,
     ) -> None:
-        """Send a ROTATE even after skipped events, and with the file name that clients see."""
+        """Add the ROTATE event that ends a binlog file to the output `pieces`, even if the
+        transactions before it were skipped. The event is rewritten if this client sees the next
+        file under a different name.
+        """
         event = batch.event(packet)
         crc_bytes = CRC_BYTES if self._made.crc else 0
         rotate = Rotate.decode(event, crc_bytes=crc_bytes)
@@ -641,11 +664,16 @@ class DumpSession:
 
     @property
     def is_skipping(self) -> bool:
-        """Whether the last event was skipped, so that a heartbeat may be sent now."""
+        """Whether the latest binlog event was skipped instead of sent to the replica. A heartbeat
+        may then be sent, because the replica is not in the middle of a transaction.
+        """
         return self._skipping
 
     def events_at_end_of_log(self, visible: ReadableBinlogEnd) -> list[GeneratedEvent]:
-        """Return the events for the end of the log: a heartbeat if the last events were skipped."""
+        """Return the events to send when the replica has reached `visible`, the end of the binlog.
+        If the last events were skipped, a heartbeat or similar event reports the new position;
+        otherwise the list is empty.
+        """
         if visible.file != self.file:
             return []
         request, made = self._request, self._made
@@ -659,8 +687,9 @@ class DumpSession:
         return self._move_to_file_end(visible.position)
 
     def _move_to_file_end(self, end_position: int) -> list[GeneratedEvent]:
-        """Return the events that move the replica to the end of the file, which may end in a
-        gap.
+        """Advance the replica's position to `end_position`, the end of the current binlog file, and
+        return the events that report any jump. A jump occurs if the file's last events were
+        skipped, or never received by the relay.
         """
         if end_position > self.position:
             self.position = end_position
@@ -668,24 +697,26 @@ class DumpSession:
         return self.events_after_skip()
 
     def events_after_skip(self) -> list[GeneratedEvent]:
-        """Return the events that tell the replica its position after skipped events, if any are
-        due.
+        """If binlog events were skipped since the last event sent, return the heartbeat, GTID_LIST
+        or ROTATE that tells the replica its new position. Otherwise return an empty list.
         """
         if not self._owes_heartbeat:
             return []
         self._owes_heartbeat = False
         if isinstance(self._request.gtid_set, MariadbGtidPosition) and not self._made.has_rotated:
-            # After skipped events MariaDB sends the position and the replica's GTIDs there.
+            # Like a MariaDB source, report the binlog position after skipped events with an
+            # artificial GTID_LIST event that repeats the replica's GTID position.
             return [self._made.gtid_list(self._request.gtid_set, self.position)]
         if self._request.sums_event_lengths and not self._made.has_rotated:
             return self._made.build_position_reset(self.position)
         return [self.heartbeat()] if self.may_send_extra_heartbeat else []
 
     def until_reached_event(self) -> GeneratedEvent | None:
-        """Return the final GTID_LIST of a dump that has reached its `until` position, or else None.
+        """If a MariaDB replica has reached its START SLAVE UNTIL position, return the GTID_LIST
+        event that tells it to stop. Otherwise return None.
 
-        Call this only outside a transaction, because the last transaction may continue over any
-        number of index rows.
+        Call this only between transactions, because the last transaction may span several batches
+        of events.
         """
         until, window = self._request.until, self._window
         if until is None or window is None or window.until is None or window.until.ahead:
@@ -694,12 +725,16 @@ class DumpSession:
 
     @property
     def can_send_heartbeat(self) -> bool:
-        """Whether a heartbeat can express the client's position."""
+        """Whether the replica's current binlog position fits into a heartbeat event. A position
+        beyond 4 GiB does not fit the older heartbeat format.
+        """
         return self._made.can_send_heartbeat(self.position)
 
     @property
     def may_send_extra_heartbeat(self) -> bool:
-        """Whether a heartbeat may be sent although none is due."""
+        """Whether this client tolerates a heartbeat event outside its regular heartbeat period, for
+        example to report its position after skipped events.
+        """
         if self._made.is_mariadb and not self._request.heartbeat_period_s:
             # A MariaDB server sends no unrequested heartbeats, and mariadb-binlog fails if it gets
             # one.
@@ -707,7 +742,7 @@ class DumpSession:
         return self._made.can_send_heartbeat(self.position)
 
     def heartbeat(self) -> GeneratedEvent:
-        """Build a heartbeat with the client's position. Call this only if `can_send_heartbeat` is
-        true.
+        """Build a heartbeat event with the replica's current binlog file and position. Call this
+        only if `can_send_heartbeat` is true.
         """
         return self._made.heartbeat(self.position)

@@ -1,14 +1,12 @@
-"""Sends new transactions to all dumps that are at the end of the log.
+"""Sends new transactions and heartbeats to all caught-up replicas from a single task.
 
-A dump that has sent everything waits here. New packets are prepared once for all dumps at the same
-position, and written to each dump's socket in turn, as are heartbeats. A dump continues in its own
-task when its socket is full, or when the new packets are not the same for every dump
-(`next_packets`). Afterwards the dump comes back, even if the log has grown meanwhile.
+A replica's stream (its binlog dump) waits here once it has sent everything. New packets are
+prepared once for all replicas at the same position, and written to each socket in turn. A stream
+returns to its own task if its socket is full or its packets need individual handling, and comes
+back afterwards. A stream that ends while waiting is sent nothing more.
 
-If only a few dumps wait, a batch of the steady path is sent by the task that applied it, while the
-sender's own task sleeps.
-
-A dump that ends while it waits is sent nothing more.
+If only a few replicas are waiting, the task that applies a Raft log entry sends its events
+directly, which saves a task switch.
 """
 
 import math
@@ -34,19 +32,27 @@ LAG_INDEX_ROWS_MAX: Final = 256
 the caught-up replicas, and its dump continues in its own task.
 """
 DUMPS_PER_ROUND: Final = 64
-"""How many dumps are served before other tasks run: one or two milliseconds, a few with TLS."""
+"""The task that sends new transactions to all caught-up replicas yields to the event loop after
+this many replicas, which takes one or two milliseconds, or a few with TLS.
+"""
 BYTES_PER_ROUND: Final = 4 << 20
-"""How many bytes are sent to all dumps together before other tasks run."""
+"""The task that sends new transactions to all caught-up replicas yields to the event loop after
+sending this many bytes in total.
+"""
 HEARTBEAT_CHECK_SECONDS: Final = 0.02
-"""The shortest interval between checks for due heartbeats, so a heartbeat may be this late."""
+"""The minimum number of seconds between two checks for idle replicas that need a heartbeat. A
+heartbeat may therefore be this late.
+"""
 HEARTBEAT_EARLY_SECONDS: Final = 1.0
-"""Heartbeats that are due within this time are sent early, because each would otherwise need its
-own pass over all dumps. No heartbeat is sent before half of its period has passed.
+"""A heartbeat to an idle replica is sent up to this many seconds early, so that one pass over the
+replicas can send many heartbeats. It is never sent before half of the heartbeat period has passed.
 """
 
 
 class RecentLogInMemory(Protocol):
-    """The newest part of the applied log, which is in memory. See `channel_log.ChannelLog`."""
+    """The interface for getting the newest binlog events from memory, and for waiting for more.
+    `channel_log.ChannelLog` implements it.
+    """
 
     @property
     def state(self) -> ServedState: ...
@@ -58,10 +64,11 @@ class RecentLogInMemory(Protocol):
 
 
 class WaitingDump(Protocol):
-    """A binlog dump that has sent everything up to the log position `place` and waits for new
-    transactions.
+    """The binlog stream of a caught-up replica, which has sent everything up to the position
+    `place` and waits for new transactions.
 
-    `take` and `beat` do not wait. They return False if the dump has to continue in its own task.
+    `take` sends new packets and `beat` sends a heartbeat. Neither blocks; they return False if the
+    stream must continue in its own task, for example because the socket is full.
     """
 
     @property
@@ -69,20 +76,26 @@ class WaitingDump(Protocol):
 
     @property
     def next_heartbeat_time(self) -> float:
-        """When the next heartbeat is due, on trio's clock."""
+        """The time on trio's clock at which this replica must be sent its next heartbeat event."""
         ...
 
     @property
     def heartbeat_interval(self) -> float:
-        """Seconds from the last packet to a heartbeat; infinite without heartbeats."""
+        """The number of idle seconds after which this replica is sent a heartbeat event, or
+        infinity if it requested no heartbeats.
+        """
         ...
 
     def take(self, packets: NewlyCommittedPackets) -> bool:
-        """Send the packets that follow the dump's position."""
+        """Send the replica the newly committed binlog `packets` without blocking. Return False if
+        its stream must continue in its own task, for example because the socket is full.
+        """
         ...
 
     def beat(self) -> bool:
-        """Send a heartbeat."""
+        """Send the replica a heartbeat event without blocking. Return False if the socket is
+        full.
+        """
         ...
 
 
@@ -94,18 +107,21 @@ class _WaitingDumpEntry:
 
 
 class SharedSender:
-    """Serves one channel's waiting dumps on this node. Start `run` before any dump calls `wait`."""
+    """Sends new transactions and heartbeats to all caught-up replicas of one replication channel on
+    this node, from a single task. `run` must be running before a replica's stream calls `wait`.
+    """
 
     def __init__(self, log: RecentLogInMemory) -> None:
         self._log = log
         self._waiting: dict[_WaitingDumpEntry, None] = {}
-        self._beats_at = math.inf  # No waiting dump needs a heartbeat before this time.
+        # The earliest time at which any caught-up replica needs a heartbeat.
+        self._beats_at = math.inf
         self._until_beat = trio.CancelScope()
-        self._asking = 0  # This counts the waiting dumps that request semi-sync acknowledgements.
+        self._asking = 0  # The number of caught-up replicas that use semi-sync.
         self._turn_bytes = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Send new packets and heartbeats to the waiting dumps, until cancelled."""
+        """Send new transactions and heartbeats to all caught-up replicas, until cancelled."""
         # Dumps are already waiting only if this task was restarted after an exception. Wake them,
         # so that each dump sends the pending packets in its own task and the same packets cannot
         # fail this task again.
@@ -152,14 +168,18 @@ class SharedSender:
         return packets is not None and dump.take(packets)
 
     def _schedule_heartbeat_check(self, due: float) -> None:
-        """Schedule the next check for due heartbeats no later than `due`."""
+        """Make the sending task wake up no later than the time `due`, to check which idle replicas
+        need a heartbeat.
+        """
         if due < self._beats_at:
             self._beats_at = self._until_beat.deadline = due
 
     def _schedule_ack_requests(self) -> None:
-        """Schedule a heartbeat that requests an acknowledgement from semi-sync replicas.
+        """After sending transactions, schedule a check for semi-sync replicas that have not been
+        asked to acknowledge them.
 
-        The packets just sent may be the last for a while, and may not have carried a request.
+        Not every transaction carries that request, so if no further transaction follows, a
+        heartbeat must carry it.
         """
         if self._asking:
             self._schedule_heartbeat_check(trio.current_time() + ACK_REQUEST_SECONDS)
@@ -167,10 +187,13 @@ class SharedSender:
     async def _serve_each_dump(
         self, dumps: Sequence[_WaitingDumpEntry], serve: Callable[[WaitingDump], bool]
     ) -> None:
-        """Call `serve` for each dump, and let other tasks run after each group of dumps."""
+        """Call `serve` for each caught-up replica's stream in `dumps`, yielding to the event loop
+        regularly. A stream for which `serve` returns False or raises is handed back to its own
+        task.
+        """
         self._turn_bytes = 0
         for number, each in enumerate(dumps, 1):
-            # Check that the dump still waits, because it may have ended while other tasks ran.
+            # Skip a replica that has disconnected while this loop yielded to other tasks.
             if each in self._waiting:
                 try:
                     stays = serve(each.dump)
@@ -183,14 +206,18 @@ class SharedSender:
                 await trio.lowlevel.checkpoint()
 
     def _wake_dump(self, waiting: _WaitingDumpEntry) -> None:
-        """Wake a waiting dump, so that it continues in its own task."""
+        """Stop sending on behalf of a caught-up replica, and wake that replica's own task so that
+        it continues the binlog stream itself.
+        """
         del self._waiting[waiting]
         trio.lowlevel.reschedule(waiting.task)
 
     def _send_newest_batch(self, newest: AppliedEventBatch) -> bool:
-        """Send the log up to the end of the newest batch to all waiting dumps, without waiting.
+        """Send all binlog events up to the just-committed batch `newest` to all caught-up replicas,
+        without blocking.
 
-        Return False, with nothing sent, if that would exceed DUMPS_PER_ROUND or BYTES_PER_ROUND.
+        Return False, with nothing sent, if there are too many replicas or bytes to do so without
+        yielding to the event loop.
         """
         if not self._waiting:
             return True
@@ -215,16 +242,16 @@ class SharedSender:
         return True
 
     async def _send_new_packets(self, visible: ReadableBinlogEnd) -> None:
-        """Send the new packets to every waiting dump that has not yet reached the log position
-        `visible`.
+        """Send the newly committed binlog events to every waiting replica that has not yet reached
+        `visible`, the end of the last complete transaction.
         """
         prepared: dict[ReadableBinlogEnd, NewlyCommittedPackets | None] = {}
         place, packets = visible, None
 
         def take(dump: WaitingDump) -> bool:
             nonlocal place, packets
-            # Look up the packets only when the position changes, because most dumps are at the same
-            # position.
+            # Reuse the packets that were prepared for the previous replica unless this replica is
+            # at a different binlog position, which is rare.
             if dump.place is not place:
                 place = dump.place
                 if place not in prepared:
@@ -244,7 +271,9 @@ class SharedSender:
         return next_packets(place, self._log.state.visible, rows or (), self._log.recent_batch)
 
     async def _send_heartbeats(self) -> None:
-        """Send the heartbeats that are due, and schedule the next check."""
+        """Send a heartbeat event to each caught-up replica whose heartbeat period has almost or
+        fully passed, and compute when to check again.
+        """
         now = trio.current_time()
         due = [
             each

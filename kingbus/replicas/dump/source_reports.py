@@ -1,7 +1,8 @@
-"""Fetches reports on how far the source is ahead, for replicas that are ahead of the relay.
+"""Queries which transactions the source has that the relay lacks, to decide whether a replica that
+is ahead of the relay should wait.
 
-Each report costs a login at the source, so all waiting replicas of a channel on a node share the
-reports.
+Each query costs a login at the source, so all waiting replicas of a replication channel on a node
+share the result.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -30,22 +31,26 @@ class SourceReport:
     still arrive. If False, such a replica is refused.
     """
     gtids_still_to_receive: GtidSet | None = None
-    """The GTIDs that the source has and the relay lacked; None if the source did not answer."""
+    """The GTIDs that the source had executed but the relay had not yet received when the source was
+    queried, or None if the source did not answer.
+    """
     clock: int | None = None
-    """The time by the source's clock."""
+    """The source server's current time in Unix seconds when it was queried, or None if unknown."""
     primary_id: int | None = None
     """The source's server id, if it has answered and is not read-only."""
     writable_source_uuid: str | None = None
     is_receiving: bool = False
     quiet_seconds: float | None = None
-    """How long ago the source last told the receiver that it had nothing more."""
+    """The seconds since the source last signalled to the relay that it had no more binlog events to
+    send, or None if unknown.
+    """
     skipped: Sequence[int] = ()
-    """The range of a binlog file that the relay skips because it has the transactions from an
-    earlier source. The three numbers are the file's ordinal, its end at the relay, and its end at
-    the source. The sequence is empty once the log records that gap.
+    """After a change of source, the range of the new source's binlog file that the relay skips
+    because it already has those transactions, as (file number, end position at the relay, end
+    position at the source). Empty once the skip is recorded in the Raft log.
     """
     asked_at: float = 0.0
-    """The time at which this node requested the report, on trio's clock."""
+    """The time on trio's clock at which this node asked for the source's state."""
 
 
 class SourceReports:

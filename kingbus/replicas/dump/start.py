@@ -1,7 +1,7 @@
-"""Decides where a binlog dump starts, or why it is refused.
+"""Decides at which binlog file and position a connecting replica starts, or why it is refused.
 
-The decision depends only on the request and the log's state, and follows MySQL's
-`Binlog_sender::check_start_file`. MariaDB's rules for positions are in `mariadb_start`.
+The decision depends only on the replica's request and the relay's state, and follows MySQL's
+`Binlog_sender::check_start_file`. The rules for MariaDB GTID positions are in `mariadb_start`.
 """
 
 from dataclasses import dataclass
@@ -27,23 +27,27 @@ from kingbus.state.gaps import purged_before_first_file
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WaitForFirstFile:
-    """The decision that the dump must wait, because the relay has no binlog file yet."""
+    """The result for a connecting replica that must wait, because the relay has not received any
+    binlog file yet.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaAhead:
-    """The decision that the client is ahead of this node. Check whether the node lags before
-    refusing.
+    """The result for a connecting replica that has transactions which this relay node lacks. The
+    caller sends the error `refusal` only after checking that the node is not merely lagging.
     """
 
     refusal: DumpRefusedError
     extra: GtidSet | None = None
-    """The transactions by which the client is ahead; None if it asks by file and position."""
+    """The GTIDs that the connecting replica has and this relay node lacks, or None if the replica
+    uses file and position.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DumpStart:
-    """The decision that the dump starts in this file, at this position."""
+    """The binlog file and position from which events are sent to a connecting replica."""
 
     file: FileRow
     position: int
@@ -53,17 +57,23 @@ class DumpStart:
     the file that the relay never received; see `_position_across_gaps`.
     """
     unknown_domains: frozenset[int] = frozenset()
-    """Domains of a MariaDB replica's position that the log does not have yet."""
+    """The replication domains in a MariaDB replica's GTID position for which the relay has no
+    transactions yet.
+    """
     refusal: DumpRefusedError | None = None
-    """If set, the dump sends only the file's FORMAT_DESCRIPTION and then this error."""
+    """An error to send right after the opening ROTATE and FORMAT_DESCRIPTION events, or None. It is
+    used when a CDC connector opens a binlog file whose beginning is purged.
+    """
 
 
 def decide_dump_start(
     request: DumpRequest, state: ServedState, *, caught_up: bool
 ) -> DumpStart | ReplicaAhead | WaitForFirstFile:
-    """Decide where a dump starts, or that it must wait. Raises DumpRefusedError.
+    """Decide at which binlog file and position a connecting replica starts, or that it must wait.
+    Raises DumpRefusedError if it must be refused.
 
-    `caught_up` says that this node is known not to lag, so a client that is ahead is refused.
+    `caught_up` says that this relay node is known not to lag, so that a replica with extra
+    transactions is refused instead of waiting.
     """
     if not state.files:
         return WaitForFirstFile()
@@ -132,9 +142,11 @@ def _find_dump_start(request: DumpRequest, state: ServedState) -> DumpStart:
 
 
 def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
-    """Handle a request for a position in the purged beginning of the oldest file.
+    """Decide how to serve a client that asks for a position in the purged beginning of the oldest
+    binlog file.
 
-    Connectors expect that every listed file can be opened, as with MySQL. Other clients get
+    A CDC connector expects every listed file to open, so at position 4 it gets the file's header
+    and then an error, or the oldest stored event if it named no file. All other requests raise
     DumpRefusedError.
     """
     if request.rising_names is None or request.is_server:
@@ -150,7 +162,8 @@ def _start_in_purged_part(request: DumpRequest, file: FileRow) -> DumpStart:
     if not request.file_name:
         # The client named no file, so start at the oldest event that is still stored.
         return DumpStart(file=file, position=file.cut_position)
-    # To find a time, Flink CDC reads the first event of listed files, and waits for it for ever.
+    # Send the binlog file's first event before the error. To locate a timestamp, Flink CDC reads
+    # the first event of each listed file, and hangs if that event never comes.
     return DumpStart(file=file, position=FIRST_EVENT_POSITION, refusal=refusal)
 
 
@@ -164,7 +177,8 @@ def _check_replica_gtid_set(state: ServedState, gtids: GtidSet) -> None:
     """
     config = state.source_config
     if config is not None and config.mode == "position":
-        # The caller replaces this error by an error that names the source's real gtid_mode.
+        # Refuse GTID auto-positioning, because the relay itself replicates by file and position.
+        # "OFF" is a placeholder, which the caller replaces with the source's real gtid_mode.
         raise refused(errors.gtid_mode_not_on("OFF"))
     extra = gtids.filter_by_uuids(source_uuids(state)).subtract(state.executed)
     if extra:
@@ -185,7 +199,9 @@ def _check_replica_gtid_set(state: ServedState, gtids: GtidSet) -> None:
 
 
 def source_uuids(state: ServedState) -> set[bytes]:
-    """Return the server uuids of all past and present sources of this log."""
+    """Return the server UUIDs of all servers from which this relay replicates or has replicated, as
+    16-byte values.
+    """
     found: set[bytes] = set()
     for text in state.source_uuids:
         digits = text.replace("-", "")
@@ -195,9 +211,12 @@ def source_uuids(state: ServedState) -> set[bytes]:
 
 
 def _position_across_gaps(request: DumpRequest, file: FileRow) -> int:
-    """Return the true position of a replica that added up event lengths across a gap, or else 0.
+    """Return the corrected binlog position for a replica that counts its position by adding up
+    event lengths, by adding the sizes of the file's parts that the relay never received. Return 0
+    if no correction applies.
 
-    Earlier versions of kingbus announced a gap by a heartbeat, which such a replica ignores.
+    Earlier kingbus versions announced such a missing part only with a heartbeat, which these
+    replicas ignore.
     """
     if not request.sums_event_lengths:
         return 0

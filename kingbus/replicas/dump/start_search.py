@@ -1,8 +1,9 @@
-"""Finds where a dump starts, and waits if this node may not have received that part of the log.
+"""Finds the binlog position at which a connecting replica starts, and makes the replica wait if it
+is ahead of this relay node.
 
-`start` and `head_start` decide; this module gets their inputs from the relay, the cluster and the
-source. A replica that is ahead gets no transaction while it waits, so its start is judged against a
-log that contains the replica's transactions.
+The modules `start` and `head_start` make the decisions; this module fetches their inputs from the
+local binlog, the Raft leader and the source. A waiting replica is sent no transactions, and its
+request is checked again once the relay has caught up.
 """
 
 import math
@@ -53,10 +54,14 @@ from kingbus.sql.replica_status import ReplicaStatusValues
 from kingbus.state.changes import ReadableBinlogEnd
 
 CATCH_UP_SECONDS_MAX: Final = 30.0
-"""Default of `server.wait-for-catch-up`: how long a replica that is ahead of this node waits while
-nobody can say whether the source has its transactions."""
+"""The default of the setting `server.wait-for-catch-up`: how many seconds a replica that is ahead
+of this relay node is kept waiting while it is unknown whether the source has the replica's extra
+transactions.
+"""
 CATCH_UP_RETRY_SECONDS: Final = 0.5
-"""The pause between attempts to catch up while the cluster has no leader."""
+"""When a replica is ahead of this node and the cluster has no Raft leader, the node waits this many
+seconds before it asks for the leader's commit index again.
+"""
 POLL_INTERVAL_RANGE_SECONDS: Final = (0.02, 1.0)
 REPORT_INTERVAL_RANGE_SECONDS: Final = (0.5, 5.0)
 """The shortest and longest interval between queries of the source's state while a replica is ahead
@@ -71,35 +76,40 @@ INDEX_ROWS_PER_READ: Final = 256
 
 
 class ServedIdentity(Protocol):
-    """An object that provides the server id that the relay writes into artificial events."""
+    """An object that provides the relay's own MySQL server id, which is written into generated
+    binlog events such as heartbeats.
+    """
 
     @property
     def server_id(self) -> int: ...
 
 
 class ClusterReads(Protocol):
-    """The calls with which a node catches up with the rest of the cluster."""
+    """The Raft node's methods for a linearizable read: get the leader's commit index, and wait
+    until this node has applied it.
+    """
 
     async def read_index(self) -> int:
-        """Return a log index that includes everything committed before the call.
-
-        Raises a KingbusError if there is no leader.
+        """Return a Raft log index that covers every entry committed before this call. Raises
+        KingbusError if there is no leader.
         """
         ...
 
     async def wait_applied(self, index: int) -> None:
-        """Wait until this node has applied that index."""
+        """Wait until this node has applied the Raft log up to `index`."""
         ...
 
 
 @runtime_checkable
 class KnowsReceiver(Protocol):
-    """An object that can report the status of the receiver, the task that pulls the binlog from the
-    source.
+    """An object that can report the status of the relay's own replication from the source, which
+    runs on the Raft leader.
     """
 
     async def receiver(self) -> ReplicaStatusValues | None:
-        """Return the status of the leader's receiver, or None if there is no source."""
+        """Return the status of the relay's replication from the source, like SHOW REPLICA STATUS,
+        or None if no source is configured.
+        """
         ...
 
 
@@ -129,9 +139,10 @@ class StartSearch:
         self._arrived = trio.current_time()
         self._own_clock = SourceReport(clock=int(time.time()), asked_at=self._arrived)
         self._head_start: AheadReplicaTracker | None = None
-        # These are the GTIDs that the replica had and the log lacked at the last check.
+        # The GTIDs that the waiting replica had and the relay lacked when they were last compared.
         self._extra: GtidSet | None = None
-        # This is the index of the last readable Raft log entry at the last check.
+        # The Raft log index up to which the relay had binlog events when it was last compared with
+        # the waiting replica.
         self._seen_index = 0
         self._give_up_at = math.inf
         self._is_held = False
@@ -167,7 +178,9 @@ class StartSearch:
                     if is_current:
                         await self._keep_replica_waiting(visible)
                     else:
-                        # This node may lag, and the cluster may have changed its source meanwhile.
+                        # The replica seems to have the source's server id or UUID. Catch up with
+                        # the Raft leader before refusing it, because this node may not yet know of
+                        # a change of source.
                         is_current = await self._catch_up(node, seconds_max)
                 case WaitForFirstFile():
                     if self._request.non_blocking:
@@ -178,7 +191,9 @@ class StartSearch:
                     self._refuse_unless_waiting(behind, seconds_max)
                     await self._keep_replica_waiting(visible)
                 case ReplicaAhead() if out_of_time:
-                    # After this error a replica reconnects; error 1236 would stop it for good.
+                    # The wait for this node to catch up has timed out. Send an error after which
+                    # the replica reconnects, because error 1236 would stop its replication for
+                    # good.
                     raise refused(errors.replica_ahead_retry_error())
                 case ReplicaAhead():
                     assert node is not None
@@ -186,8 +201,9 @@ class StartSearch:
                     is_current = await self._catch_up(node, seconds_max)
 
     def _refuse_unless_waiting(self, behind: ReplicaAhead, seconds_max: float) -> None:
-        """Raise DumpRefusedError unless a replica that is ahead of the cluster should keep
-        waiting.
+        """For a replica that has transactions which even the Raft leader lacks, ask whether the
+        source has them. Raise DumpRefusedError if they will never arrive or the wait has timed out;
+        otherwise return, and the replica keeps waiting.
         """
         if self._reports is None:
             raise behind.refusal
@@ -202,7 +218,9 @@ class StartSearch:
         prospect = self._head_start.forecast_arrival(behind.extra, report, state)
         if prospect is ArrivalForecast.NEVER:
             raise behind.refusal
-        # A non-blocking client does not wait indefinitely for a stalled relay.
+        # Keep extending the timeout while the source has the replica's extra transactions, except
+        # for a non-blocking client such as `mysqlbinlog`, which must not wait for ever if the relay
+        # is stalled.
         may_stay = prospect is ArrivalForecast.COMING and not self._request.non_blocking
         if may_stay or prospect is ArrivalForecast.PENDING:
             self._give_up_at = now + seconds_max
@@ -224,15 +242,18 @@ class StartSearch:
         return self._out.sent_at + max(period, POLL_INTERVAL_RANGE_SECONDS[0])
 
     async def _keep_replica_waiting(self, visible: ReadableBinlogEnd) -> None:
-        """Keep the replica waiting until the log has grown or the next check is due."""
+        """While a replica is ahead of the relay, send it a heartbeat if due, and wait until new
+        binlog events arrive or it is time to check again.
+        """
         self._progress.state = WAITING_FOR_SOURCE
         await self._keep_alive()
         with trio.move_on_at(min(self._next_heartbeat_time, self._next_poll_time)):
             await self._relay.wait_for_new_events(visible)
 
     async def _keep_alive(self) -> None:
-        """Send a heartbeat if one is due, preceded once by the opening events that replicas
-        require.
+        """Send a heartbeat, if one is due, to a replica that is waiting for the relay to catch up.
+        The first heartbeat is preceded by the ROTATE and FORMAT_DESCRIPTION events without which a
+        replica rejects it.
         """
         if trio.current_time() < self._next_heartbeat_time:
             return
@@ -264,8 +285,9 @@ class StartSearch:
             return
         if extra is None:
             what, written = f"file {begin.file.served_name}", begin.file.start.created
-            # A renumbered file name already identifies the source that wrote the file, so such a
-            # name needs no check.
+            # Refuse the replica if the binlog file that it waited for came from a different source.
+            # A CDC connector's renumbered file name is unique across sources, so it needs no such
+            # check.
             names_epoch = self._request.file_name != begin.file.served_name
             if not names_epoch and head_start.is_file_from_other_source(begin.file):
                 raise refused(errors.replica_diverged_error(what))
@@ -379,10 +401,13 @@ class StartSearch:
         return await error_for_duplicate_identity(self._relay, self._request, receiver)
 
     def _is_not_former_primary(self) -> bool:
-        """Return whether a replica with the source's identity is known not to be a former primary.
+        """For a connecting replica that has the source's server id or UUID, return whether the
+        server with that identity is still the writable source, so that the replica is a clone and
+        must be refused.
 
-        A failover tool attaches the old primary before the relay has noticed the switchover. By
-        then that server is read-only, or another server answers as the source.
+        The replica may instead be the old primary, which a failover tool attaches before the relay
+        has noticed the switchover. That server would be read-only by now, or another server would
+        answer as the source.
         """
         if self._reports is None:
             return True
@@ -415,7 +440,9 @@ class StartSearch:
         return begin
 
     async def _is_event_start(self, file: FileRow, position: int) -> bool:
-        """Return whether an event starts at this position, or the next event to arrive will."""
+        """Return whether `position` is a valid start position in the binlog `file`: an event begins
+        there, or the next event to arrive will.
+        """
         try:
             row = await self._relay.find_row(file, position)
             if row is None:
@@ -424,18 +451,22 @@ class StartSearch:
                 return position in {row.batch_row.end_position, *(gap.end for gap in file.gaps)}
             batch = await self._relay.read_batch(row)
         except PurgedWhileReadingError:
-            return False  # The file was purged meanwhile, which the dump itself will report.
+            # The binlog file was just purged; the replica gets that error when streaming starts.
+            return False
         return batch.find_packet_at_position(position) is not None
 
     async def _catch_up(self, node: ClusterReads, seconds_max: float) -> bool:
-        """Wait until this node has applied all committed entries. Return False if that fails."""
+        """Wait until this node has applied all Raft log entries that the leader has committed.
+        Return False if there is no leader or the time limit has passed.
+        """
         visible = self._relay.state.visible
         self._give_up_at = min(self._give_up_at, trio.current_time() + seconds_max)
         with trio.move_on_at(self._give_up_at):
             try:
                 await node.wait_applied(await node.read_index())
             except KingbusError:
-                # Even without a leader, the entries that the replica needs may still arrive.
+                # The cluster has no Raft leader, so wait briefly before retrying. The binlog events
+                # that the replica needs may still arrive meanwhile.
                 with trio.move_on_after(CATCH_UP_RETRY_SECONDS):
                     await self._relay.wait_for_new_events(visible)
             else:
@@ -444,10 +475,11 @@ class StartSearch:
 
 
 async def _learn_last_commit(node: ClusterReads) -> None:
-    """Catch up briefly with the leader before a non-blocking dump, which stops at this node's end.
+    """Wait briefly until this node has applied everything that the Raft leader has committed, so
+    that a client which stops at the end of the binlog gets the newest transactions.
 
-    A follower that had no readers may not know of the last commit yet. Without a leader, the node
-    serves the log that it has.
+    An idle follower may not yet know of the last commit. If there is no leader, the client gets the
+    events that this node has.
     """
     with trio.move_on_after(CATCH_UP_RETRY_SECONDS), suppress(KingbusError):
         await node.wait_applied(await node.read_index())

@@ -1,4 +1,6 @@
-"""Finds the start and the end of the transaction that a filtered dump is in."""
+"""Finds the binlog positions at which a transaction starts and ends, for replicas with a table
+filter (`--tables`), and builds the error for a transaction that cannot be filtered.
+"""
 
 from kingbus.binlog.gtid import format_gtid
 from kingbus.binlog.mariadb_gtid import is_mariadb_key
@@ -86,8 +88,8 @@ def build_unfilterable_error(
     *,
     by_gtid: bool,
 ) -> DumpRefusedError:
-    """Build the error for a transaction that cannot be filtered, with advice on how to get past
-    it.
+    """Build the error that stops a replica at a transaction which its table filter (`--tables`)
+    cannot handle. The text tells the operator how to get the replica past that transaction.
     """
     name, way = f"before {file}:{end}", f"start at position {end} of {file}"
     if transaction is not None and transaction[0]:

@@ -39,13 +39,14 @@ _RETRIES_AFTER_PURGE: Final = 3
 async def find_views_and_triggers(
     log: ReadableBinlog, end: tuple[int, int], pause: Callable[[], Awaitable[None]]
 ) -> ViewAndTriggerTracker:
-    """Collect the views and triggers that the log creates before `end`, a file ordinal and
-    position.
+    """Scan the binlog up to `end` (a file number and position), and return the views and triggers
+    that its DDL statements create.
 
-    `pause` is called between the steps of the search.
+    `pause` is called between the steps of the scan, for example to send heartbeats.
     """
     for _ in range(_RETRIES_AFTER_PURGE):
-        # Search again after a purge, because the oldest file may be purged at any time.
+        # Restart the scan if a binlog file is purged while it is being read, which can happen to
+        # the oldest file at any time.
         with suppress(PurgedWhileReadingError):
             return await _scan_log_for_triggers(log, end, pause)
     return await _scan_log_for_triggers(log, end, pause)

@@ -1,7 +1,7 @@
-"""Spreads replicas over the nodes.
-
+"""Distributes replicas over the relay cluster's nodes, through MySQL's asynchronous connection
+failover.
 | module | contains |
 |---|---|
-| `source_nodes`, `neighbours` | the nodes and their replicas, as reported by the members |
-| `distribution` | which node each replica should use |
+| `source_nodes`, `neighbours` | each node's address, health and connected replicas |
+| `distribution` | which node each replica should connect to |
 """

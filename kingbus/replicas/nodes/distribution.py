@@ -1,12 +1,13 @@
-"""Spreads replicas evenly over all nodes except the leader.
+"""Distributes replicas evenly over all relay nodes except the Raft leader.
 
-A replica asks any node for the list of nodes every five seconds, and moves at once. So all nodes
-must give the same answers, and no node may send a replica back: the answers depend only on which
-replicas are attached where, and as few replicas as possible move.
+A replica with MySQL's asynchronous connection failover asks its node for the list of nodes every
+five seconds, and moves to the best one at once. To avoid moving back and forth, all nodes compute
+the same assignment, only from which replicas are connected where, and move as few replicas as
+possible.
 
-Among nodes of equal weight all replicas would choose the same node, so each replica gets its own
-answer. The replica's query has no uuid. Replicas with the same address, process id and channel, as
-in containers, therefore get the same answer and are not spread.
+Each replica gets its own list, because with equal weights all would choose the same node. The query
+carries no UUID, so replicas with the same address, process id and channel, as in containers, get
+the same list and are not spread.
 """
 
 import hashlib
@@ -17,26 +18,33 @@ from kingbus.sql.source_list import ReplicaFailoverNode
 
 
 class ReplicaBalancer:
-    """Assigns one channel's replicas to nodes, and caches the result until the nodes change."""
+    """Decides to which relay node each replica of one replication channel should connect, to
+    balance the load. The assignment is cached until the nodes or their replicas change.
+    """
 
     def __init__(self) -> None:
         self._nodes: Sequence[ReplicaFailoverNode] = ()
         self._moves: Mapping[str, str] = {}
 
     def preferred_node_for_replica(self, replica: str, nodes: Sequence[ReplicaFailoverNode]) -> str:
-        """Return the name of the node to which the replica should move, or "" if it may stay."""
+        """Return the name of the relay node to which `replica` should reconnect to balance the
+        load, or "" if it should stay on its current node.
+        """
         if nodes != self._nodes:
             self._nodes, self._moves = nodes, plan_replica_moves(nodes)
         return self._moves.get(replica, "")
 
 
 def plan_replica_moves(nodes: Sequence[ReplicaFailoverNode]) -> dict[str, str]:
-    """Return the replicas that have to move, each with the name of its new node."""
+    """Compute which replicas must reconnect so that they are spread evenly over the relay nodes,
+    sparing the Raft leader if possible. Return a map from each such replica to the name of its new
+    node.
+    """
     can_take = [node for node in nodes if node.accepts_new_replicas]
     takers = [node for node in can_take if not node.leads] or can_take
     if not takers or any(node.replicas is None for node in can_take):
-        # Move no replica if no node accepts replicas, or if a node of an earlier version does not
-        # report its replicas.
+        # Move no replica if no relay node accepts replicas, or if a node runs an older kingbus
+        # version that does not report its replicas, so that the load is unknown.
         return {}
     alike = _find_ambiguous_replicas(nodes)
     moving = _sort_by_stable_hash(
@@ -56,7 +64,8 @@ def plan_replica_moves(nodes: Sequence[ReplicaFailoverNode]) -> dict[str, str]:
             moving += may_go
     found = {}
     for replica in moving:
-        # Replicas that cannot be told apart must all be sent to the same node.
+        # Several replicas share this identifier and will all get the same answer, so pick their
+        # relay node by a hash instead of by free capacity.
         if replica in alike:
             found[replica] = max(
                 takers, key=lambda node: _stable_hash(f"{replica} {node.name}")
@@ -68,13 +77,17 @@ def plan_replica_moves(nodes: Sequence[ReplicaFailoverNode]) -> dict[str, str]:
 
 
 def _find_ambiguous_replicas(nodes: Sequence[ReplicaFailoverNode]) -> set[str]:
-    """Return the replicas that cannot be told apart, because they share one address."""
+    """Return the replica identifiers that occur more than once across the relay nodes, as when
+    replicas in containers have the same address and process id.
+    """
     count = Counter(replica for node in nodes for replica in node.replicas or ())
     return {replica for replica, times in count.items() if times > 1}
 
 
 def _sort_by_stable_hash(replicas: Iterable[str]) -> list[str]:
-    """Sort the replicas into an order that is the same on all nodes."""
+    """Sort replica identifiers by a hash that is the same on every relay node, so that all nodes
+    choose the same replicas to move.
+    """
     return sorted(replicas, key=_stable_hash)
 
 

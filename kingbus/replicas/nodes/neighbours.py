@@ -1,12 +1,13 @@
-"""Exchanges between members which replicas are attached where, and which nodes are leaving.
+"""Lets the relay nodes tell each other which replicas are connected to them, and whether they still
+accept replicas.
 
-To serve replicas that keep a list of the nodes, each node has to know the state of the others. A
-node sends every change to all other members, and receives their state in the replies. The
-information is kept only in memory, and is dropped when its member disconnects.
+Each node needs this to give replicas with asynchronous connection failover a list of nodes. A node
+sends every change to all other nodes, and gets their state in the replies. The information is kept
+only in memory, and is dropped when the reporting node disconnects.
 
-A listener that is being closed sends its replicas away first: the node announces that it is
-leaving, and waits until the replicas are gone. A member that will be removed is asked to do the
-same. A node that cannot store new transactions announces that it is stuck.
+Before a node closes its MySQL listener or is removed from the cluster, it announces that it is
+leaving and waits for its replicas to move. A node also announces when it cannot store new
+transactions.
 """
 
 import json
@@ -27,7 +28,9 @@ REPLICA_REPORT_RPC_METHOD: Final = "replicas"
 DRAIN_RPC_METHOD: Final = "drain"
 CALL_SECONDS_MAX: Final = 2.0
 CHANGE_POLL_SECONDS: Final = 1.0
-"""The interval between checks for changes of this node's replicas and state."""
+"""The seconds between checks whether this node's connected replicas or health have changed and must
+be reported to the other relay nodes.
+"""
 LEAVE_SECONDS_MAX: Final = 6.0
 """How long a listener that is being closed waits for its replicas to move to other nodes. A replica
 with asynchronous connection failover fetches the list of nodes every five seconds.
@@ -47,7 +50,9 @@ class ReplicaListener(Protocol):
     """The server that accepts replica connections for one replication channel on this node."""
 
     def attached_replica_ids(self) -> Sequence[str]:
-        """Return the identifier (`Session.replica`) of each replica that has a dump."""
+        """Return an identifier (`Session.replica`) for each replica that is receiving the binlog
+        from this listener.
+        """
         ...
 
     def has_movable_replicas(self) -> bool:
@@ -65,10 +70,11 @@ class ReplicaListener(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class MemberReport:
-    """One member's report of its replicas, and of the channels whose listeners are closing.
+    """The state that one relay node reports to the others, so that replicas can be directed to
+    suitable nodes.
 
-    Channels are given by number. A member that `cannot_store_transactions` cannot store new
-    transactions.
+    `replicas` has the connected replicas by replication channel number, and `leaving` has the
+    numbers of the channels whose MySQL listener is about to close.
     """
 
     replicas: Mapping[int, Sequence[str]] = field(default_factory=dict)
@@ -76,7 +82,9 @@ class MemberReport:
     cannot_store_transactions: bool = False
 
     def encode(self) -> bytes:
-        """Encode the report as the JSON body of a call between members."""
+        """Encode this node's report of its connected replicas and health as JSON, for sending to
+        another relay node.
+        """
         replicas = {str(channel): list(each) for channel, each in self.replicas.items() if each}
         fields = {
             "replicas": replicas,
@@ -87,9 +95,9 @@ class MemberReport:
 
     @classmethod
     def decode(cls, body: bytes) -> "MemberReport":
-        """Decode the body of a call.
+        """Decode another relay node's JSON report of its connected replicas and health.
 
-        Raises ValueError, KeyError, TypeError or AttributeError if it is malformed.
+        Raises ValueError, KeyError, TypeError or AttributeError if the report is malformed.
         """
         fields: Any = json.loads(body)
         return cls(
@@ -103,11 +111,13 @@ class MemberReport:
 
 
 class ReplicaLocations:
-    """Keeps track of the replicas and listeners of all members.
+    """Tracks which replicas are connected to each relay node and which nodes are closing their
+    MySQL listeners, by exchanging reports with the other nodes.
 
-    Start `run` in the member's nursery, and answer CALL_METHOD with `handle_call`. `listeners`
-    returns this node's listeners by channel number, `connected` returns the ids of the connected
-    members, and `has_fault` returns whether this node is unable to store new transactions.
+    `run` sends this node's reports, and `handle_call` must be registered for
+    REPLICA_REPORT_RPC_METHOD. `listeners` returns this node's listeners by replication channel
+    number, `connected` returns the ids of the reachable nodes, and `has_fault` returns whether this
+    node cannot store new transactions.
     """
 
     def __init__(
@@ -132,8 +142,8 @@ class ReplicaLocations:
         self._changed = trio.Event()
 
     def replicas(self, member: int, channel: int) -> Sequence[str] | None:
-        """Return the replicas that are attached to a member, or None if it has not reported
-        them.
+        """Return the identifiers of the replicas that read the replication `channel` from the relay
+        node `member`, or None if that node has not reported its replicas.
         """
         if member == self._member_id:
             listener = self._listeners().get(channel)
@@ -142,14 +152,18 @@ class ReplicaLocations:
         return None if report is None else report.replicas.get(channel, ())
 
     def is_leaving(self, member: int, channel: int) -> bool:
-        """Return whether the member is about to close this channel's listener."""
+        """Return whether the relay node `member` is about to stop serving replicas of the
+        replication `channel`, so that they should move to other nodes.
+        """
         if member == self._member_id:
             return channel in self._own_closing_channels()
         report = self._heard.get(member)
         return report is not None and channel in report.leaving
 
     def is_stuck(self, member: int) -> bool:
-        """Return whether the member is unable to store new transactions, or recently was."""
+        """Return whether the relay node `member` is unable to store new transactions, or was within
+        the last STORAGE_FAULT_HOLD_SECONDS.
+        """
         if member == self._member_id:
             return trio.current_time() < self._stuck_until
         report = self._heard.get(member)
@@ -166,7 +180,9 @@ class ReplicaLocations:
         return self._leaving | set(self._listeners()) if is_drained else frozenset(self._leaving)
 
     async def run(self) -> None:
-        """Send changes to the other members, until cancelled."""
+        """Report every change of this node's connected replicas and health to the other relay
+        nodes, until cancelled.
+        """
         telling: set[int] = set()
 
         async def tell(member: int, body: bytes) -> None:
@@ -194,14 +210,16 @@ class ReplicaLocations:
             reply = await self._transport.call(
                 member, REPLICA_REPORT_RPC_METHOD, body, timeout=CALL_SECONDS_MAX
             )
-            # Use the reply only if the member has sent no report yet. Its own reports arrive in
-            # order, whereas a reply might be out of order.
+            # The reply contains the other node's list of replicas. Use it only if that node has not
+            # yet sent a report itself, because the reply could be older than such a report.
             if reply.status == 200 and member not in self._heard:
                 self._heard[member] = MemberReport.decode(reply.body)
-            # Any other status comes from an earlier version without this call.
+            # Count the report as delivered even after an error status, which means that the other
+            # node runs an older kingbus version without this RPC.
             self._sent[member] = body
         except (KingbusError, ValueError, KeyError, TypeError, AttributeError) as error:
-            # It is unknown whether the report arrived, so send the report again later.
+            # The RPC failed, so mark this node's list of replicas as undelivered to make `run` send
+            # it again.
             self._sent.pop(member, None)
             _log.debug(
                 "could not exchange the lists of attached replicas with another member",
@@ -210,27 +228,33 @@ class ReplicaLocations:
             )
 
     async def handle_call(self, caller: int, body: bytes) -> bytes:
-        """Store another member's report of its replicas, and reply with this node's report."""
+        """Handle the RPC in which the relay node `caller` reports its connected replicas and
+        health. Store that report, and return this node's own report as the reply.
+        """
         await trio.lowlevel.checkpoint()
         self._heard[caller] = MemberReport.decode(body)
         own = self._build_own_report().encode()
         if self._sent.get(caller) != own:
-            # The reply may be lost, so also send this node's report in a call of its own.
+            # The calling node may never get this reply, so make `run` also send it this node's list
+            # of replicas in a separate RPC.
             self._sent.pop(caller, None)
         return own
 
     async def move_replicas_away(self, channels: Collection[int]) -> None:
-        """Send the replicas of these channels to other nodes; returns when they are gone.
+        """Before this node closes the MySQL listeners of these replication `channels`, direct their
+        replicas to other nodes, and wait up to LEAVE_SECONDS_MAX until they have moved.
 
-        Only replicas that keep a list of the nodes leave, and only while another node accepts them.
+        Only replicas with asynchronous connection failover can move, and only if another node
+        accepts them.
         """
         self._leaving |= set(channels)
         await self._wait_until_replicas_leave(channels)
 
     async def drain(self, member: int) -> None:
-        """Make a member that will be removed send its replicas away.
+        """Ask the relay node `member`, which is about to be removed from the cluster, to direct its
+        replicas to other nodes, and wait for that.
 
-        A member that is not connected is skipped, and a failed call is only logged.
+        An unreachable node is skipped, and a failed call is only logged.
         """
         if member == self._member_id:
             await self.handle_drain_call(member, b"")
@@ -247,7 +271,9 @@ class ReplicaLocations:
                 )
 
     async def handle_drain_call(self, _caller: int, _body: bytes) -> bytes:
-        """Send the replicas away, because this member is about to be removed."""
+        """Handle the RPC that announces this node's removal from the cluster: direct its replicas
+        to other nodes, and wait briefly until they have moved.
+        """
         self._drained_until = trio.current_time() + LEAVE_SECONDS_MAX + REMOVAL_SECONDS_MAX
         await self._wait_until_replicas_leave(self._listeners())
         self._drained_until = trio.current_time() + REMOVAL_SECONDS_MAX
@@ -272,8 +298,8 @@ class ReplicaLocations:
         )
 
     def cancel_leaving_announcement(self, channel: int) -> None:
-        """Stop announcing that the channel's listener is leaving, since it has closed or stays
-        open.
+        """Stop telling the other relay nodes that this node is about to close the MySQL listener of
+        the replication `channel`, because it has now closed or will stay open.
         """
         self._leaving.discard(channel)
         self._changed.set()

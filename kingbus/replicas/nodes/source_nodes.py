@@ -16,24 +16,30 @@ from kingbus.sql.source_list import ReplicaFailoverNode
 from kingbus.state.relay_state import RelayState
 
 ISOLATED_REFUSAL_SECONDS: Final = 15.0
-"""A node without a majority sends its replicas away for this long, so that they find a better node.
-If replicas still connect afterwards, there may be no better node, and they get the stored log.
+"""A relay node that has lost contact with the Raft majority reports itself as down to replicas for
+this many seconds, so that they fail over. Replicas that still connect afterwards may have no better
+node, and are served.
 """
 ISOLATION_RECHECK_SECONDS: Final = 600.0
-"""A node without a majority sends its replicas away again after this time, because other nodes may
-have a majority that this node cannot reach.
+"""A relay node that remains cut off from the Raft majority repeats its attempt to make replicas
+fail over at this interval in seconds, because the other nodes may have formed a majority meanwhile.
 """
 
 
 class IsolationPolicy:
-    """Decides whether a node without a majority serves replicas. `clock` returns seconds."""
+    """Decides when a relay node that is cut off from the Raft majority serves replicas, and when it
+    makes them fail over to other nodes. `clock` returns the time in seconds.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._since: float | None = None
 
     def should_serve_replicas(self, *, has_majority: bool) -> bool:
-        """Return whether this node serves replicas now."""
+        """Return whether this relay node should serve replicas now. Without a Raft majority, the
+        result is False for the first ISOLATED_REFUSAL_SECONDS of every ISOLATION_RECHECK_SECONDS,
+        to make replicas try other nodes.
+        """
         if has_majority:
             self._since = None
             return True
@@ -45,11 +51,11 @@ class IsolationPolicy:
 def iter_listener_addresses(
     state: RelayState, cluster: Cluster, attributes: Mapping[int, MemberAttributes]
 ) -> Iterator[tuple[Member, Address]]:
-    """Yield each member with a started listener, and the address at which replicas reach it.
+    """Yield each relay node whose MySQL listener is started, sorted by name, with the address at
+    which replicas can reach it.
 
-    Members are sorted by name. The address is the one advertised in the member's `attributes`. If
-    there is none, a listener on all addresses is given the host at which the other members reach
-    the node.
+    The address that the node advertises in `attributes` is preferred. Otherwise the listen address
+    is used, with a wildcard host replaced by the host of the node's Raft peer URL.
     """
     for member in sorted(cluster, key=lambda each: each.name):
         server = state.servers.get(member.id)
@@ -66,8 +72,8 @@ def iter_listener_addresses(
 
 
 def _advertised_address(attributes: MemberAttributes | None, channel: int) -> Address | None:
-    """Return the address that the member advertises for the channel. Port 0 means the listener's
-    port.
+    """Return the address that a relay node advertises to replicas of the replication `channel`, or
+    None if it advertises none. Port 0 stands for the port on which the node listens.
     """
     for each in attributes.advertised if attributes is not None else ():
         if each.channel == channel:

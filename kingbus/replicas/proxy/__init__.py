@@ -1,9 +1,9 @@
-"""Passes the statements of a `--queries-as` user on to the source.
-
+"""Forwards a client's SQL statements to the source server, for user accounts that have query
+forwarding (`--queries-as`).
 | module | contains |
 |---|---|
-| `pass_through` | which commands go to the source, and prepared statements |
-| `log_view`, `source_statements`, `source_answers` | the relay's log in statements and answers |
-| `source_access`, `source_session` | the way to the source, and a client's session there |
-| `answer_copy` | copies the source's answer to the client |
+| `pass_through` | the choice whether the source or the relay answers a command |
+| `log_view`, `source_statements`, `source_answers` | rewrites that show the relay's binlog |
+| `source_access`, `source_session` | logins at the source, and a client's session there |
+| `answer_copy` | copying the source's responses to the client |
 """

@@ -1,7 +1,9 @@
-"""Copies the source's answers to a client in blocks, without parsing their packets.
+"""Copies the source server's responses to a client whose queries the relay forwards, as raw bytes
+without parsing the MySQL packets.
 
-The copy therefore does not know where an answer ends. That matters only before the relay answers a
-command itself, since a client may send a command before it has read the last answer: see `settle`.
+The relay therefore does not know exactly where a response ends. Before it answers a command itself,
+it must call `wait_for_all_responses`, because a client may send a command before reading the
+previous response.
 """
 
 import secrets
@@ -19,12 +21,14 @@ from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.statement_link import BLOCK_BYTES, PassThroughConnection
 
 _UNREAD_ANSWER_SECONDS_MAX: Final = 28800.0
-"""How long a client may leave an answer unread before its connection is dropped. The source's
-net_write_timeout is the real limit; this one only frees the connection.
+"""The relay drops a client that leaves a forwarded query's result unread for this many seconds. The
+source's net_write_timeout normally ends the query much earlier; this limit only frees the
+connection.
 """
 _RESULT_BUFFERING_SECONDS: Final = 0.004
-"""The pause that lets the blocks of a long result accumulate. Waking for each of the source's
-writes would cost more than the copying.
+"""While copying a large query result from the source to a client, the relay pauses this many
+seconds after a small read to let more data accumulate. Waking for each of the source's writes would
+cost more than the copying.
 """
 
 
@@ -46,7 +50,8 @@ class SourceResponseCopier:
         self._ended = trio.Event()
         self._is_whole = True
         self._is_awaited = False
-        # This counts the bytes that were copied to the client since its last command.
+        # The bytes of the source's response that were copied to the client since the client's last
+        # command.
         self._copied = 0
 
     @property
@@ -58,10 +63,10 @@ class SourceResponseCopier:
 
     @property
     def can_send_error(self) -> bool:
-        """Whether an ERR packet can be sent now, because the client waits for the start of an
-        answer.
+        """Whether the relay may send the client an ERR packet now, which is so if the client awaits
+        a response of which nothing has been sent yet.
 
-        At any other time the client could take the error's bytes for part of a row.
+        In the middle of a result from the source, the client could mistake the error for row data.
         """
         return self._is_whole and self._is_awaited
 
@@ -70,9 +75,11 @@ class SourceResponseCopier:
         self._is_awaited, self._copied = True, 0
 
     async def run(self) -> None:
-        """Copy the source's answers to the client.
+        """Copy the source's responses to the client until `wait_for_all_responses` ends the
+        copying.
 
-        Raises SourceUnreachableError, and trio.BrokenResourceError for the client.
+        Raises SourceUnreachableError if the connection to the source fails, and
+        trio.BrokenResourceError if the client's connection fails.
         """
         while self._marker is None or not self._marker.answer:
             block = await self._link.receive()

@@ -1,7 +1,9 @@
-"""Makes statements that are passed to the source show the relay's log instead of the source's.
+"""Adjusts the queries that the relay forwards to the source, and their results, so that the client
+sees the relay's binlog file names, GTID sets and variables instead of the source's.
 
-This module applies `source_statements` and `source_answers` with one session's values, and queries
-the source for whatever they need. It must not depend on how the client's commands are dispatched.
+The text edits are in `source_statements` and `source_answers`; this module supplies one session's
+values and queries the source where needed. It must not depend on how the client's commands are
+dispatched.
 """
 
 import re
@@ -44,8 +46,9 @@ ROUTES_WITH_EDITED_RESULTS: Final = frozenset(
 )
 _SAMPLE_BINLOG_NAME: Final = "binlog.000001"
 _GTID_PURGED_VARIABLE: Final = "@kingbus_gtid_purged"
-"""The user variable that stands for the relay's gtid_purged in prepared statements. A constant
-would be out of date after a purge.
+"""In a prepared statement that is forwarded to the source, `@@gtid_purged` is replaced by this user
+variable, which is set to the relay's value before each execution. A constant would be outdated
+after a purge.
 """
 
 
@@ -63,27 +66,31 @@ class StatementAdjustment:
 
 
 class ForwardedQueryRewriter:
-    """Rewrites one session's statements and the source's answers to show the relay's log.
+    """Rewrites one client's forwarded queries and the source's results, so that they show the
+    relay's binlog file names, GTID sets and variables instead of the source's.
 
-    The methods raise MySQLError. The async methods need the source to have answered all earlier
-    commands.
+    The methods raise MySQLError. Call the async methods only after the source has answered all
+    earlier commands.
     """
 
     def __init__(self, source: SourceSession, session: Session) -> None:
         self._source = source
         self._session = session
-        # For the last binlog position given to the client, this maps the relay's file name to the
-        # source's file name.
+        # Maps the relay's name for the binlog file that was last reported to the client, for
+        # example by SHOW MASTER STATUS, to the source's name for that file.
         self._source_names: dict[str, str] = {}
 
     def mentions_reported_file(self, sql: str) -> bool:
-        """Return whether the statement names the file of the last binlog position given to the
-        client.
+        """Return whether `sql` contains the name of the binlog file that was last reported to this
+        client, for example by SHOW MASTER STATUS.
         """
         return any(name in sql for name in self._source_names)
 
     async def require_source_names(self) -> None:
-        """Raise error 1235 unless the source's files have the same names at the relay."""
+        """Raise MySQL error 1235 (not supported) if the relay serves the source's binlog files
+        under different names, as after a failover. Call this before forwarding a statement whose
+        binlog file names cannot be translated.
+        """
         await self._source.ensure_connected()
         if (await self._source.get_file_name_mapper())(_SAMPLE_BINLOG_NAME) != _SAMPLE_BINLOG_NAME:
             raise not_supported_error(
@@ -91,8 +98,8 @@ class ForwardedQueryRewriter:
             )
 
     def rewrite_command(self, command: bytes, *, prepares: bool = False) -> bytes:
-        """Return a COM_QUERY or COM_STMT_PREPARE command with the relay's values put into its
-        text.
+        """Rewrite a COM_QUERY or COM_STMT_PREPARE command before it is forwarded to the source, so
+        that references such as `@@gtid_purged` yield the relay's values instead of the source's.
         """
         # Insert values as ASCII, which can be compared with a column of any character set. In a SET
         # statement use utf8mb4, because a user variable would keep the narrower character set.
@@ -137,7 +144,10 @@ class ForwardedQueryRewriter:
         )
 
     async def translate_show_syntax(self, command: bytes, routed: RoutedStatement) -> bytes:
-        """Translate a SHOW command into the syntax that this source accepts."""
+        """Rewrite a client's SHOW statement for the source to which it is forwarded. For example,
+        SHOW SLAVE STATUS becomes SHOW REPLICA STATUS for MySQL 8.4, and SHOW GRANTS for the
+        client's relay user becomes plain SHOW GRANTS.
+        """
         show = routed.statement
         if not isinstance(show, ShowStatement):
             return command
@@ -160,8 +170,8 @@ class ForwardedQueryRewriter:
         ).binlog_status_statement
 
     async def set_variables(self, amendment: StatementAdjustment) -> None:
-        """Set the user variables that a prepared statement reads to their current values on the
-        source.
+        """Before a forwarded prepared statement runs, set on the source the user variables through
+        which it reads the relay's `gtid_purged` and translates binlog file names.
         """
         link = await self._source.ensure_connected()
         if amendment.needs_gtid_purged_variable:
@@ -179,7 +189,9 @@ class ForwardedQueryRewriter:
                 await link.ask(build_set_file_variables(served, name))
 
     async def edit_source_result(self, result: RawResult, amendment: StatementAdjustment) -> None:
-        """Replace the source's values in `result` by the relay's, in place."""
+        """Edit the source's `result` of a forwarded query in place, so that it shows the relay's
+        binlog file names, variables and replication privilege instead of the source's.
+        """
         session, route, sql = self._session, amendment.route, amendment.sql
         if route in {Route.POSITION, Route.LOG_TABLE, Route.STATUS} and (
             places := source_answers.find_file_names(result, route, sql)
@@ -190,8 +202,8 @@ class ForwardedQueryRewriter:
             case Route.POSITION if session.properties.gtid_mode != "ON":
                 source_answers.remove_gtids(result)
             case Route.STATUS:
-                # Debezium configures the TLS of its dump connection from these two status
-                # variables.
+                # Report the TLS version and cipher of the client's connection to the relay, because
+                # Debezium configures its binlog connection from these two status variables.
                 tls = dict(zip(("ssl_version", "ssl_cipher"), session.tls, strict=True))
                 source_answers.replace_variable_values(result, sql, tls)
             case Route.VARIABLES:
@@ -209,9 +221,11 @@ class ForwardedQueryRewriter:
                 source_answers.use_slave_status_column_names(result)
 
     async def add_newer_source_files(self, held: ResultSet) -> ResultSet:
-        """Add the source's newer binlog files to the relay's list, if the source is reachable.
+        """Extend the relay's SHOW BINARY LOGS result `held` with the source's newer binlog files,
+        if the source is reachable.
 
-        Connectors assume that a position is purged if its file is not listed.
+        A CDC connector may get a position from the source that the relay has not reached yet, and
+        would consider it purged if its file were not listed.
         """
         try:
             if not await self._source.is_reachable():

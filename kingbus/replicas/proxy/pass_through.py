@@ -1,7 +1,8 @@
-"""Routes the commands of a user whose queries are forwarded to the source (`--queries-as`).
+"""Routes each command of a client with query forwarding (`--queries-as`) to either the source
+server or the relay.
 
-`sql.routes` decides who answers each statement. Only the commands that are named in this module
-reach the source, which excludes binlog dumps and changes of user.
+`sql.routes` classifies the SQL statements. Only the protocol commands listed in this module are
+forwarded, which excludes COM_BINLOG_DUMP and COM_CHANGE_USER.
 """
 
 from collections.abc import Awaitable, Callable
@@ -49,8 +50,8 @@ _FORWARDED_COMMANDS: Final = frozenset(
 _REFRESH_RESET_FLAGS: Final = 0xC0
 """The flags of COM_REFRESH for RESET SLAVE and RESET MASTER."""
 _RELAY_STATEMENT_IDS: Final = range(1 << 31, (1 << 32) - 1)
-"""The ids of statements that the relay prepares itself. The source numbers its statements from 1,
-so the ids do not collide.
+"""The id range for prepared statements that the relay answers itself instead of forwarding them.
+The source numbers its prepared statements from 1, so the ids do not collide.
 """
 _LAST_PREPARED_STATEMENT_ID: Final = (1 << 32) - 1
 """The statement id that in MariaDB stands for the statement that was prepared last."""
@@ -82,15 +83,17 @@ class ClientCommandRouter:
         self._view = ForwardedQueryRewriter(source, session)
         self._database = session.database
         self._prepared = PreparedStatements()
-        # The edits for the results of prepared statements are keyed by the source's statement id.
+        # For each statement prepared on the source, by statement id, the adjustments that make it
+        # show the relay's binlog values instead of the source's.
         self._amendments: dict[int, StatementAdjustment] = {}
         self._last_id = _LAST_PREPARED_STATEMENT_ID
         self._was_passed = False
 
     async def handle_command(self, event: Event) -> bytes | None:
-        """Handle a command, and return the bytes for the client.
+        """Handle one command of a client with query forwarding, by sending it to the source or
+        answering it on the relay, and return the bytes to send to the client now.
 
-        Return None if the command is to be answered as for any other user.
+        Return None if the caller must handle the command as for a client without forwarding.
         """
         try:
             data = await self._dispatch_command(event, self._protocol.take_command_payload())
@@ -134,7 +137,8 @@ class ClientCommandRouter:
 
     def _set_default_database(self, database: str) -> None:
         self._database = database
-        # Forget the database that was named at login, because it may not exist.
+        # The client has chosen a new default database, so do not select the database from its login
+        # when connecting to the source. That database may not exist there.
         self._session.database = ""
 
     async def _route_statement(self, sql: str) -> RoutedStatement:
@@ -172,8 +176,8 @@ class ClientCommandRouter:
             try:
                 data = await self._answer_from_relay(sql, routed)
             except MySQLError:
-                # Forward a failed SET to the source, which may know a setting that the relay does
-                # not.
+                # The relay could not execute this SET statement itself, so forward it to the
+                # source, which may know the variable.
                 if not is_set:
                     raise
             else:
@@ -217,8 +221,8 @@ class ClientCommandRouter:
     # The following methods handle prepared statements.
 
     async def _handle_prepare(self, sql: str, command: bytes) -> bytes:
-        # Set an unused id first, so that after a failed PREPARE an earlier statement does not count
-        # as the last one prepared.
+        # Clear the id of the last prepared statement first. If this PREPARE fails, a MariaDB
+        # client's "execute the last prepared statement" must not run an earlier statement.
         self._last_id = 0
         routed = await self._route_statement(sql)
         is_own = self._is_answered_by_relay(sql, routed) and routed.route is not Route.PREVIOUS
@@ -234,7 +238,8 @@ class ClientCommandRouter:
             self._last_id = _LAST_PREPARED_STATEMENT_ID
             return data
         await self._wait_for_source_answers()
-        # Set the user variables first, because MySQL fixes their types at PREPARE.
+        # Set the user variables that the rewritten statement reads before preparing it on the
+        # source, because MySQL determines their types at PREPARE.
         await self._view.set_variables(amendment)
         command = await self._view.translate_show_syntax(command, routed)
         payloads = await (await self.source.ensure_connected()).send_and_read_response(command)
@@ -262,7 +267,8 @@ class ClientCommandRouter:
         await self._view.set_variables(amendment)
         if amendment.route not in ROUTES_WITH_EDITED_RESULTS:
             return await self._forward_to_source(command)
-        # Clear the cursor flag. A server may always decide to answer without a cursor.
+        # Clear the cursor flag of COM_STMT_EXECUTE, so that the source returns all rows at once for
+        # the relay to edit. The protocol allows a server to ignore a cursor request.
         return await self._exchange_and_amend(
             command[: _STATEMENT_ID_SLICE.stop] + b"\0" + command[_STATEMENT_ID_SLICE.stop + 1 :],
             amendment,
@@ -276,8 +282,8 @@ class ClientCommandRouter:
         sql = self._prepared.text(number)
         if code == Command.STMT_EXECUTE:
             routed = await self._route_statement(sql)
-            # Run these statements as plain queries, because an OK packet is the same in the text
-            # and binary protocols.
+            # Execute a prepared SET or KILL as a plain query. The reply is an OK packet, which is
+            # the same in the text and binary protocols.
             if isinstance(routed.statement, SetStatement | Kill):
                 return await self._handle_query(sql, encode_query_command(sql))
             return await self._answer_from_relay(sql, routed, binary=True)

@@ -1,4 +1,6 @@
-"""Logs in to a channel's current source, from any node, for users whose statements pass through."""
+"""Opens connections to a replication channel's current source server, for clients whose queries the
+relay forwards there (`--queries-as`).
+"""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -21,18 +23,19 @@ from kingbus.servers.wire.tls import SourceTlsContextCache
 from kingbus.state.relay_state import RelayState
 
 LOGIN_SECONDS_MAX: Final = 15.0
-"""The time limit for a login, unless the source is configured with a `connect-timeout`. Connectors
-give up after 30 s without showing a reason.
+"""The time limit in seconds for logging in to the source to forward a client's queries, unless
+`connect-timeout` is configured. It is below the 30 s after which CDC connectors give up without
+showing a reason.
 """
 FROZEN_CHECK_CACHE_SECONDS: Final = 10.0
 """How long all sessions reuse the result of the check whether the source has stopped answering
 logins (`is_frozen`).
 """
 _CONCURRENT_LOGINS_MAX: Final = 16
-"""The most logins at the source that run at once.
+"""The maximum number of simultaneous logins to the source for forwarding clients' queries.
 
-Each login takes a thread, and an unresponsive source must not use up the threads that the receiver
-needs.
+Each login takes a thread, and an unresponsive source must not use up the threads that the relay
+needs for replication.
 """
 _FILE_NAMES_WAIT_SECONDS_MAX: Final = 5.0
 _FILE_NAMES_POLL_SECONDS: Final = 0.1
@@ -63,11 +66,11 @@ def current_source_server(state: RelayState) -> SourceServer | None:
 
 
 class SourceAccess:
-    """Opens connections to one channel's source. The methods raise MySQLError.
+    """Opens connections to one replication channel's source server for forwarding clients' queries.
+    The methods raise MySQLError.
 
-    `changed` returns an event that is set when the next configuration change is applied.
-    `shown_name` returns the name under which connectors see a file of the source that the relay
-    last pulled from.
+    `changed` returns an event that is set at the cluster's next configuration change. `shown_name`
+    converts a binlog file name of the source to the name that CDC connectors see.
     """
 
     def __init__(
@@ -90,7 +93,10 @@ class SourceAccess:
         self._frozen: SourceServer | None = None
 
     def require_current_source(self) -> SourceServer:
-        """Return the current source. Raises MySQLError if there is none or its history differs."""
+        """Return the source server to which queries may be forwarded. Raises MySQLError if the
+        relay has no known source, or if that server's transactions have diverged from the relay's
+        binlog.
+        """
         server = current_source_server(self._state())
         if server is None:
             raise source_unavailable_error("the relay has no source, or has not reached it yet")
@@ -101,8 +107,8 @@ class SourceAccess:
         return server
 
     def identity(self) -> dict[str, str | int]:
-        """Return `server_uuid` and `server_id` of the source that the relay last pulled from, if
-        any.
+        """Return the `server_uuid` and `server_id` of the source from which the relay last
+        replicated, or an empty dictionary if they are unknown.
         """
         session = self._state().source
         if session is None or not session.source_id:
@@ -110,8 +116,8 @@ class SourceAccess:
         return {"server_uuid": session.source_uuid, "server_id": session.source_id}
 
     def is_current_source(self, server: SourceServer) -> bool:
-        """Return whether this server is still the source, with a history that matches the
-        relay's.
+        """Return whether `server` is still the relay's replication source, and its transactions are
+        not known to have diverged from the relay's binlog.
         """
         state = self._state()
         return (
@@ -126,7 +132,10 @@ class SourceAccess:
         traits: ClientSessionOptions,
         seconds: float = 0,
     ) -> PassThroughConnection:
-        """Log in to `server` with `account`. `seconds`, if not 0, replaces the usual time limit."""
+        """Log in to the source `server` with `account`, and return a connection for forwarding a
+        client's queries. A non-zero `seconds` replaces the usual login timeout. Raises MySQLError
+        on failure.
+        """
         config = self._state().source_config
         if config is None or current_source_server(self._state()) != server:
             raise source_unavailable_error(
@@ -145,7 +154,8 @@ class SourceAccess:
                     try:
                         return await self._log_in(server, config, account, traits)
                     except SourceUnreachableError:
-                        # A cancelled login fails as if the source had closed.
+                        # A login that was cancelled by the timeout fails with the same error as a
+                        # closed connection, so raise the cancellation first if there is one.
                         await trio.lowlevel.checkpoint_if_cancelled()
                         raise
         except (SourceLoginError, SourceAccountError) as error:
@@ -159,8 +169,8 @@ class SourceAccess:
         return (config.connect_timeout if config else 0) or LOGIN_SECONDS_MAX
 
     async def is_frozen(self, server: SourceServer, account: SourceAccount) -> bool:
-        """Return whether the server leaves a login unanswered. A refused login counts as an
-        answer.
+        """Return whether the source `server` seems to hang, because a test login gets no reply
+        within the timeout. A refused login counts as a reply. The result is cached briefly.
         """
         async with self._probing:
             if trio.current_time() >= self._probed_until:
@@ -184,7 +194,8 @@ class SourceAccess:
             user=account.user,
             password=Secret(await self._unseal(account.sealed_password)),
             tls=config.tls,
-            # The address is trusted because it is the source stored in the relay's configuration.
+            # Mark the address as trusted for this login, because it comes from the relay's source
+            # configuration and not from the client.
             is_trusted=True,
             seconds=seconds,
             contexts=self._contexts,
@@ -200,10 +211,11 @@ class SourceAccess:
     async def kill(
         self, server: SourceServer, account: SourceAccount, victim: PassThroughConnection, what: str
     ) -> None:
-        """Run KILL QUERY or KILL CONNECTION for `victim` on the source.
+        """Log in to the source, and stop the forwarded session `victim` with KILL QUERY or KILL
+        CONNECTION, as `what` says.
 
-        Nothing is killed if the source has restarted since, because it may have reused the thread
-        id.
+        Nothing is killed if the source has restarted since that session began, because its thread
+        id may have been reused.
         """
         link = await self.open(server, account, ClientSessionOptions())
         try:
@@ -217,11 +229,11 @@ class SourceAccess:
             link.close()
 
     async def get_file_name_mapper(self, server: SourceServer) -> Callable[[str], str]:
-        """Return a function that maps this server's binlog file names to the names that clients
-        see.
+        """Return a function that converts the source `server`'s binlog file names to the names
+        under which the relay serves those files.
 
-        The names are decided when the receiver first pulls from the server, so this waits briefly
-        for that.
+        The names are known only once the relay has begun to replicate from that server, so this
+        waits briefly and otherwise raises MySQLError.
         """
         with trio.move_on_after(_FILE_NAMES_WAIT_SECONDS_MAX):
             while not self._has_received_binlog_from(server):

@@ -1,4 +1,6 @@
-"""Puts the relay's names and values into the source's answers about the log, without any I/O."""
+"""Edits the source's results of forwarded queries, such as SHOW MASTER STATUS or SHOW GRANTS, so
+that they show the relay's binlog file names and values. This module does no I/O.
+"""
 
 import re
 from collections.abc import Callable, Mapping, Sequence
@@ -12,7 +14,9 @@ from kingbus.sql.routes import Route
 
 _BINLOG_NAME_IN_JSON_PATTERN: Final = re.compile(rb'"binary_log_file": ?"(?:\./)?([^"]{1,512}+)"')
 _BINLOG_NAME_PATTERN: Final = re.compile(rb'"?(?:\./)?((?![\d.-]++"?$)[^"\s]{1,512}\.\d{6,}+)"?')
-"""Matches the name of a binlog file, but not a number with six decimal places."""
+"""Matches a binlog file name such as `binlog.000001`, but not a decimal number such as
+`1.000001`.
+"""
 _NAME_BYTES_MAX: Final = 512
 _GTID_SET_COLUMN: Final = 4
 """The index of the Executed_Gtid_Set column of SHOW BINARY LOG STATUS."""
@@ -31,13 +35,15 @@ _PRIVILEGES_BEFORE_REPLICATION: Final = re.compile(
 )
 
 FileNameLocation = tuple[Row, int, slice]
-"""The location of a file name in a result: the row, the column index, and the slice of the
-value.
+"""The location of a binlog file name in a query result: the row, the column index, and the slice of
+that cell's bytes.
 """
 
 
 def find_file_names(result: RawResult, route: Route, sql: str) -> list[FileNameLocation]:
-    """Find the locations in a result that name the source's current binlog file."""
+    """Find the binlog file names in the source's result of a forwarded query, such as SHOW MASTER
+    STATUS, so that they can be replaced with the relay's names.
+    """
     if route is Route.POSITION:
         cells = [(row, 0) for row in result.rows]
     elif route is Route.STATUS:
@@ -73,9 +79,10 @@ def rename_files(
 
 
 def remove_gtids(status: RawResult) -> None:
-    """Blank the GTID set in a binlog status, for a relay that replicates by position.
+    """Empty the Executed_Gtid_Set column in the source's SHOW BINARY LOG STATUS result. This is for
+    a relay that replicates by file and position.
 
-    Flink CDC would otherwise order events by a set that it never advances.
+    Flink CDC would otherwise compare positions by a GTID set that never advances.
     """
     for row in status.rows:
         row[_GTID_SET_COLUMN:] = [b"" for _ in row[_GTID_SET_COLUMN:]]
@@ -94,9 +101,11 @@ def replace_variable_values(result: RawResult, sql: str, values: Mapping[str, st
 
 
 def _find_variable_cells(result: RawResult, sql: str, name: str) -> list[tuple[Row, int]]:
-    """Find the cells that hold the value of the variable `name`.
+    """Return the row and column index of each cell that holds the value of the variable `name` in a
+    result of SHOW VARIABLES, SHOW STATUS or a similar query.
 
-    If the result has no column of variable names, the query itself has to name the variable.
+    If the result has no column of variable names, it must have a single row, and the query `sql`
+    must mention the variable.
     """
     names, values = (
         result.find_text_column_index("variable_name"),
@@ -115,21 +124,24 @@ def _find_variable_cells(result: RawResult, sql: str, name: str) -> list[tuple[R
 
 
 def amend_account(result: RawResult, account: str, *, may_replicate: bool) -> None:
-    """Rewrite the lines of SHOW GRANTS or SHOW CREATE USER about the session's source account.
+    """Edit the source's result of SHOW GRANTS or SHOW CREATE USER in place, where it describes the
+    `account` under which the client's queries are forwarded.
 
-    The log is read at the relay, so REPLICATION SLAVE is shown according to the user's right there.
-    The account's password is hidden, because the user must not learn it.
+    REPLICATION SLAVE is shown only if `may_replicate` says that the client may read the binlog from
+    the relay. The account's password hash is hidden, because the client must not learn it.
     """
     own = re.compile(rb"(?: TO|^CREATE USER) [`'\"]%b[`'\"]@" % re.escape(account.encode()))
-    # Edit only the first grant on *.*, because the second lists MySQL's dynamic privileges.
+    # Edit only the first `GRANT ... ON *.*` line of SHOW GRANTS. The second such line lists MySQL's
+    # dynamic privileges, among which REPLICATION SLAVE does not belong.
     is_first = True
     for row in result.rows:
         line = row[0] or b""
         if not own.search(line):
             continue
         if line.startswith(b"CREATE"):
-            # Mask the password instead of removing it. Otherwise a dump of accounts would restore
-            # this account without a password.
+            # Replace the password hash in SHOW CREATE USER with a placeholder instead of removing
+            # the clause. Otherwise restoring a dump of the accounts would create this account
+            # without a password.
             row[0] = _PASSWORD_HASH_PATTERN.sub(rb"\1 '<secret>'", line)
             continue
         line = _IDENTIFIED_CLAUSE_PATTERN.sub(b"", line)
@@ -162,7 +174,9 @@ def use_slave_status_column_names(status: RawResult) -> None:
 def append_newer_source_files(
     held: ResultSet, at_source: ResultSet, served_name: Callable[[str], str]
 ) -> ResultSet:
-    """Extend the relay's SHOW BINARY LOGS result to the source's end, with the source's columns."""
+    """Return the relay's SHOW BINARY LOGS result `held`, extended by the newer binlog files in the
+    source's result `at_source` and limited to the columns that the source shows.
+    """
     newest = held.rows[-1][0] if held.rows else None
     later: list[Sequence[Value]] = []
     for name, size, *_ in reversed(at_source.rows):

@@ -1,9 +1,9 @@
-"""Manages the session on the source for a client whose queries are forwarded there
+"""Manages the session on the source server for a client whose queries the relay forwards there
 (`--queries-as`).
 
-The session begins with the first statement for the source. It is never replaced, because the client
-would go on without its locks and its snapshot. If the session is lost, the client's connection ends
-too.
+The session is opened for the first statement that needs the source. If it is lost, the client is
+disconnected instead of silently reconnected, because it would otherwise continue without its locks
+and its consistent snapshot.
 """
 
 import select
@@ -33,8 +33,9 @@ from kingbus.servers.wire.driver import ClientSessionOptions
 _WATCH_INTERVAL_SECONDS: Final = 1.0
 _KILL_SECONDS_MAX: Final = 2.0
 _BRIEF_LOGIN_SECONDS: Final = 2.0
-"""The time limit for a login when the relay could also answer the statement itself. Maxwell's
-library gives up if its dump has not begun within 3 s.
+"""The time limit in seconds for logging in to the source to forward a statement that the relay
+could also answer itself. It is short because the CDC tool Maxwell gives up unless its binlog stream
+starts within 3 s.
 """
 _PENDING_SETS_BYTES_MAX: Final = 16 << 10
 _POLL_HANGUP_FLAG: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
@@ -44,9 +45,10 @@ _T = TypeVar("_T")
 
 
 class SourceSession:
-    """One client's session on the source. Call the other methods only while `run` is running.
+    """The session on the source server in which one client's forwarded queries run. Call the other
+    methods only while `run` is running.
 
-    They raise MySQLError for failures after which the client may continue.
+    The methods raise MySQLError for failures after which the client may continue.
     """
 
     def __init__(
@@ -75,13 +77,15 @@ class SourceSession:
         self._next_try_at = float("-inf")
         self.link: PassThroughConnection | None = None
         self.charset: Charset | None = None
-        """The character set in which the source returned results when `wait_for_all_responses` last
-        waited for it. It is None until a command has been forwarded to the source.
+        """The character set in which the source returns this session's query results, as last
+        observed by `wait_for_all_responses`. None until a command has been forwarded to the source.
         """
 
     @property
     def is_copying(self) -> bool:
-        """Whether everything that the source sends is currently copied to the client."""
+        """Whether a background task is currently copying the source's responses to the client whose
+        queries are forwarded.
+        """
         return self._copy is not None
 
     @property
@@ -91,11 +95,18 @@ class SourceSession:
 
     @property
     def can_send_error(self) -> bool:
-        """Whether an error can be sent to the client now."""
+        """Whether the relay can send the client an ERR packet now without it landing in the middle
+        of a result that is being copied from the source.
+        """
         return self._copy is None or self._copy.can_send_error
 
     async def run(self, commands: Callable[[], Awaitable[_T]]) -> _T | None:
-        """Run the client's commands. Raises their error, or a MySQLError if the session is lost."""
+        """Run `commands`, the client's command loop, together with the tasks that serve its session
+        on the source, and close that session afterwards.
+
+        Return the loop's result. Raises the loop's exception, or MySQLError if the session on the
+        source is lost.
+        """
         self._connection.kill_source_query = self._kill_running_query
         try:
             async with trio.open_nursery() as self._nursery:
@@ -127,8 +138,8 @@ class SourceSession:
         if not self.is_busy:
             self._copy = None
         if not is_idle:
-            # Kill the session: a running statement that sends nothing does not notice the closed
-            # connection, and would keep its locks.
+            # Also KILL the session on the source. A running statement that sends nothing would not
+            # notice the closed connection, and would keep its locks.
             with trio.move_on_after(_KILL_SECONDS_MAX, shield=True), suppress(KingbusError):
                 await self._send_kill_to_source("CONNECTION")
 
@@ -143,31 +154,40 @@ class SourceSession:
         await self._access.kill(self._server, self._account(), self.link, what)
 
     def can_defer_set(self, setting: bytes) -> bool:
-        """Return whether this SET command can be stored until the session on the source begins."""
+        """Return whether this SET command can be kept for later instead of being forwarded now.
+        That requires that the client has no session on the source yet, and that the kept commands
+        stay within their size limit.
+        """
         size = sum(map(len, self._settings)) + len(setting)
         return self.link is None and size <= _PENDING_SETS_BYTES_MAX
 
     def defer_set_command(self, setting: bytes) -> None:
-        """Store a SET command, to be sent first when the session on the source begins."""
+        """Keep a client's SET command, to be executed on the source as soon as a session is opened
+        there for the client's forwarded queries.
+        """
         self._settings.append(setting)
 
     def drop_deferred_sets(self) -> None:
-        """Drop the stored SET commands, because the client has reset its connection."""
+        """Discard the SET commands that were kept for the client's future session on the source,
+        because the client has sent COM_RESET_CONNECTION.
+        """
         self._settings.clear()
 
     @property
     def account(self) -> str:
-        """The name of the account at the source."""
+        """The user name under which the client's forwarded queries run on the source server."""
         return self._account().user
 
     def identity(self) -> dict[str, str | int]:
-        """Return the source's `server_uuid` and `server_id`, as they were when the relay last
-        pulled.
+        """Return the `server_uuid` and `server_id` of the source from which the relay last
+        replicated, or an empty dictionary if they are unknown.
         """
         return self._access.identity()
 
     async def is_reachable(self) -> bool:
-        """Return whether a session on the source exists, after a brief attempt to open one."""
+        """Return whether the client's queries can be forwarded to the source. If the client has no
+        session there yet, try to log in with a short timeout, unless a recent attempt failed.
+        """
         if self.link is None and trio.current_time() >= self._next_try_at:
             try:
                 opened = await self._open(_BRIEF_LOGIN_SECONDS)
@@ -202,7 +222,8 @@ class SourceSession:
         self._nursery.start_soon(self._run_and_record_failure, self._watch_for_frozen_source)
 
     async def _replay_session_settings(self, link: PassThroughConnection) -> None:
-        # Turn autocommit on, because the relay reported that state to the client at login.
+        # Turn autocommit on in the new session on the source, whatever the source's default,
+        # because the relay told the client at login that autocommit is on.
         await link.ask("SET autocommit = 1")
         if self._session.database:
             await link.ask(bytes((Command.INIT_DB,)) + self._session.database.encode())
@@ -221,9 +242,12 @@ class SourceSession:
             raise SourceUnreachableError(f"{self._server.address} is no longer the source")
 
     async def _watch_for_disconnect(self) -> None:
-        """Raise once the source changes, the login becomes invalid, or the client hangs up.
+        """Watch a client whose queries are forwarded, and raise an error to end its session on the
+        source if the relay changes its source, the client's account becomes invalid, or the client
+        disconnects.
 
-        The client's socket is polled, since it is not read while the relay waits for an answer.
+        The client's socket is polled, because nothing reads it while the relay waits for the
+        source.
         """
         poll = select.poll()
         poll.register(self._socket.fileno(), _POLL_HANGUP_FLAG)
@@ -240,9 +264,11 @@ class SourceSession:
                 raise trio.BrokenResourceError("the client has closed its connection to the relay")
 
     async def _watch_for_frozen_source(self) -> None:
-        """Watch for a source that has stopped answering.
+        """Raise SourceUnreachableError if the source hangs while it runs a client's forwarded
+        statement.
 
-        A statement may take hours, so silence counts only if logins get no answer either.
+        A statement may legitimately take hours, so a silent source counts as hanging only if a test
+        login gets no reply either.
         """
         link, server = self.link, self._server
         assert link is not None
@@ -254,7 +280,8 @@ class SourceSession:
         while True:
             await trio.sleep(_WATCH_INTERVAL_SECONDS)
             is_frozen = is_overdue() and await self._access.is_frozen(server, self._account())
-            # Check again, because the answer may have arrived during the test login.
+            # Check again that the source is still silent, because its response to the forwarded
+            # statement may have arrived during the test login.
             if is_frozen and is_overdue():
                 raise SourceUnreachableError(
                     f"{server.address} has sent nothing for {link.silent_seconds:.0f} s, "
@@ -262,7 +289,9 @@ class SourceSession:
                 )
 
     async def forward_command(self, command: bytes) -> None:
-        """Send a command; its answer is copied to the client in the background."""
+        """Send a client's command to the source, connecting first if necessary. A background task
+        copies the source's response to the client.
+        """
         if self._copy is not None and command[0] not in COMMANDS_WITHOUT_ANSWER:
             self._copy.expect_answer()
         link = await self.ensure_connected()
@@ -298,8 +327,8 @@ class SourceSession:
             self._copy = None
 
     async def get_file_name_mapper(self) -> Callable[[str], str]:
-        """Return a function that maps the source's binlog file names to the names that clients
-        see.
+        """Return a function that converts the source's binlog file names to the names under which
+        the relay serves those files.
         """
         assert self._server is not None
         return await self._access.get_file_name_mapper(self._server)

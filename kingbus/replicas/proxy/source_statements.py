@@ -1,7 +1,8 @@
-"""Rewrites statements for the source that read values which only the relay knows.
+"""Rewrites the SQL of queries that the relay forwards to the source, so that references such as
+`@@gtid_purged` yield the relay's values.
 
-The source then computes the answer, with its own types and errors. Columns keep the names that the
-client's text would have given them. This module does no I/O.
+The source still executes the query, with its own types and errors, and the result columns keep
+their original names. This module does no I/O.
 """
 
 import re
@@ -16,15 +17,19 @@ from kingbus.sql.tokens import STATEMENT_CHARS_MAX, Token, TokenKind, tokenize_s
 
 _REWRITE_KEYWORDS: Final = (*RELAY_BINLOG_VARIABLES, "user_privileges", "binlog_gtid_pos")
 _STATEMENT_EDITS_MAX: Final = 32
-"""The most replacements in one statement. Each replacement may insert a long GTID set."""
+"""The maximum number of variable references and file names that are replaced in one query forwarded
+to the source. The limit exists because each replacement may insert a long GTID set.
+"""
 _REWRITABLE_VERBS: Final = frozenset({"SELECT", "SET", "DO", "WITH", ""})
-"""The first words of statements that may be rewritten. Definitions of views and routines are not,
-because they would keep the current values for good.
+"""The first keywords of the forwarded statements in which binlog variables are replaced with the
+relay's current values. CREATE VIEW and stored routines are excluded, because they would keep those
+values for ever.
 """
 
 FILE_NAME_PARAMETER_SQL: Final = "REPLACE(CONCAT(@kingbus_mark, ?), @kingbus_served, @kingbus_file)"
-"""An SQL expression that converts a parameter from a served file name to the source's name; see
-`build_set_file_variables`.
+"""The SQL that replaces the `?` file name argument of BINLOG_GTID_POS in a prepared statement
+forwarded to the source. It converts the relay's binlog file name to the source's, using variables
+from `build_set_file_variables`.
 """
 _USER_PRIVILEGES_SUBQUERY: Final = (
     "(SELECT GRANTEE, TABLE_CATALOG, PRIVILEGE_TYPE, IS_GRANTABLE"
@@ -75,10 +80,11 @@ def rewrite_statement_for_source(
     source_names: Mapping[str, str],
     may_replicate: bool,
 ) -> bytes:
-    """Return the statement with the relay's variables, file names and privileges substituted.
+    """Rewrite a statement before it is forwarded to the source, so that it sees the relay's binlog
+    variables, file names and replication privilege.
 
-    `variable` returns the SQL for one of `RELAY_BINLOG_VARIABLES`. `source_names` maps served file
-    names to the source's names.
+    `variable` returns the SQL for the relay's value of a variable in `RELAY_BINLOG_VARIABLES`.
+    `source_names` maps the relay's binlog file names to the source's.
     """
     if len(text) > STATEMENT_CHARS_MAX:
         return text
@@ -116,7 +122,9 @@ def format_sql_constant(value: Value, charset: str = "ascii") -> str:
     if not isinstance(value, str):
         return "NULL" if value is None else str(value)
     if re.fullmatch(r"[\w\s,:.-]*", value, re.ASCII):
-        # Unlike a literal, CONVERT ignores case under any collation, as a system variable does.
+        # Use CONVERT instead of a plain string literal, so that comparisons ignore case whatever
+        # the connection's collation is, as they do for the system variable that this value
+        # replaces.
         return f"CONVERT('{value}' USING {charset})"
     return f"_utf8mb4 X'{value.encode().hex()}'"
 
@@ -145,7 +153,8 @@ def _variable_edits(
             continue
         is_target = is_set and (at == 1 or tokens[at - 1].text == ",")
         is_target = is_target and tokens[at + 1].text in {"=", ":="}
-        # These variables are all global. Leave @@session.x unchanged, for the source to refuse.
+        # Do not substitute the relay's value for `@@session.x` or for the target of a SET. The
+        # binlog variables are all global, so the source should return its usual error.
         if not is_target and token.scope != "session" and (value := variable(token.text)):
             yield token.start, token.end, value
 
@@ -178,8 +187,9 @@ def _privilege_edits(tokens: Sequence[Token]) -> Iterator[_TextReplacement]:
 def _alias_edits(
     sql: str, tokens: Sequence[Token], edits: Sequence[_TextReplacement]
 ) -> Iterator[_TextReplacement]:
-    """Yield an alias for each changed column that has none, since servers name it after its
-    text.
+    """Yield a text edit that adds `AS <original text>` to each SELECT column that `edits` changes
+    and that has no alias. MySQL names such a column after its expression, so the client would
+    otherwise see a different name.
     """
     for first, last in _select_column_ranges(tokens):
         start, end = tokens[first].start, tokens[last].end
@@ -188,8 +198,11 @@ def _alias_edits(
 
 
 def _select_column_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
-    """Yield the indexes of the first and last token of each column of each SELECT."""
-    # For each depth of parentheses, this holds the index of the current column's first token.
+    """Yield the indexes of the first and last token of each expression in the select lists of a
+    tokenized statement, including subqueries.
+    """
+    # A stack with one item per level of parentheses: the index of the first token of the
+    # select-list expression being scanned, or None outside a select list.
     starts: list[int | None] = [None]
     for at, token in enumerate(tokens):
         operator = token.text if token.kind is TokenKind.OPERATOR else ""
@@ -211,7 +224,9 @@ def _select_column_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
 
 
 def _is_column_alias(tokens: Sequence[Token], at: int) -> bool:
-    """Return whether a column's last token is an alias: a name after AS or a whole expression."""
+    """Return whether the token at index `at`, the last token of a select-list item, is a column
+    alias, as in `expr AS name` or `expr name`.
+    """
     last, before = tokens[at], tokens[at - 1]
     if last.kind not in {TokenKind.WORD, TokenKind.QUOTED, TokenKind.STRING} or last.is_word("END"):
         return False

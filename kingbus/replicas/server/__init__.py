@@ -1,12 +1,11 @@
-"""The binlog server: its listener, and each client's login and commands.
-
+"""Implements the relay's MySQL listener, to which replicas and other clients connect.
 | module | contains |
 |---|---|
-| `binlog_server` | the listener |
-| `client`, `context` | one client's commands, and what it uses of the server |
-| `client_login`, `client_wire`, `client_dump` | its login, its bytes, and its dump |
-| `dump_command` | turns a client's command into the request for a dump |
-| `session_rights` | ends the sessions of a user who has changed |
-| `filter_record` | notes in the log that a server reads with a table filter |
-| `served_properties`, `certificate` | what this node reports of itself, and its TLS certificate |
+| `binlog_server` | accepting connections |
+| `client`, `context` | one client's command loop, and its interface to the listener |
+| `client_login`, `client_wire`, `client_dump` | a client's login, socket I/O and binlog stream |
+| `dump_command` | converting COM_BINLOG_DUMP into a request |
+| `session_rights` | ending sessions whose user account has changed |
+| `filter_record` | recording that a replica reads with a table filter |
+| `served_properties`, `certificate` | the variables and TLS certificate that clients see |
 """

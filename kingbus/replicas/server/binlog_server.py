@@ -1,14 +1,10 @@
-"""The binlog server: listens for MySQL clients and runs one task for each connection.
+"""Listens for replicas and other MySQL clients, and runs one task for each connection.
 
-The module `client` answers the clients. This module must not depend on Raft or storage.
+The module `client` answers the commands. This module must not depend on Raft or storage.
 
-The tasks::
-
-    run
-     |- listen                one, between start and stop
-     |- client                one per connection, until it is closed
-         |- drain             during a dump: notices when the client closes
-         |- copy, watch       while it has a session at the source
+`run` owns one listening task and one task per connection. A connection has further tasks to notice
+a disconnect while it receives the binlog, and to copy responses while its queries are forwarded to
+the source.
 """
 
 import secrets
@@ -47,19 +43,23 @@ from kingbus.security.revocations import Revocations
 from kingbus.sql.queries import ServerProperties
 
 THREAD_ID_BITS = 26
-"""Each channel has its own range of thread ids with this many bits, because a connection keeps its
-id when it moves to another channel. If the id is in use there anyway, the login is refused, and the
-next login gets another id.
+"""Each replication channel has its own range of MySQL thread ids with this many bits, because a
+connection keeps its id when the login moves it to the user's channel. If the id is in use there
+anyway, that login is refused.
 """
 
 CONNECTIONS_MAX = REPLICA_CONNECTIONS_MAX
-"""The most connections of clients. The limit of open files may lower it."""
+"""The maximum number of simultaneous MySQL client connections. The process's limit on open files
+may lower it.
+"""
 
 STARTUP_WAIT_SECONDS_MAX = 2.0
-"""How long `start` waits for `run` to begin."""
+"""How many seconds a request to open the MySQL listener waits for the server's main task, which may
+not be running yet for a newly added replication channel.
+"""
 PARALLEL_PASSWORD_CHECKS_MAX = 2
-"""The most password checks at once. Each takes 16 MiB and 50 ms of a core, so more would only use
-memory.
+"""The maximum number of client passwords that are verified at the same time. Each hash takes 16 MiB
+and 50 ms of a core, so more would only use memory.
 """
 
 _HIGH_THREAD_ID_OFFSET = 1 << 30
@@ -68,21 +68,22 @@ _log = get_logger("binlog_server")
 
 
 def first_thread_id(channel: int) -> int:
-    """Return the start of a channel's range of thread ids.
+    """Return the start of the range of MySQL thread ids for the replication channel with this
+    number.
 
-    Named channels may share a range. Only the default channel, whose connections may move to other
-    channels, needs its own.
+    Only the default channel (0) needs an exclusive range, because its connections may move to other
+    channels at login. Other channels may share a range.
     """
     ranges = 1 << (32 - THREAD_ID_BITS)
     return (1 + (channel - 1) % (ranges - 1) if channel else 0) << THREAD_ID_BITS
 
 
 class ChannelLimiters:
-    """The connection limits for all channels of a node.
+    """The limits on MySQL client connections for all replication channels of a node.
 
-    The default channel has one limiter and the named channels share another, so that neither can
-    take all connections while there are enough open files. With fewer files, connections are
-    admitted in the order of arrival.
+    The default channel has one limit and all other channels share a second, so that neither group
+    can starve the other. If the process may open too few files for both, connections are admitted
+    in order of arrival.
     """
 
     def __init__(self, limits: PortConnectionLimits) -> None:
@@ -91,16 +92,20 @@ class ChannelLimiters:
         self._named = ConnectionLimiter("replicas", limits.replicas, shared)
 
     def limiter_for_channel(self, channel_name: str) -> ConnectionLimiter:
-        """Return the limiter of a channel. The name of the default channel is empty."""
+        """Return the object that limits the MySQL client connections of a replication channel. An
+        empty `channel_name` means the default channel.
+        """
         return self._named if channel_name else self._default
 
 
 class BinlogServer:
-    """One channel's binlog server. `run` it in a nursery; then `start` and `stop` it at any time.
+    """The MySQL listener that serves one replication channel's binlog to replicas. While `run` is
+    running, `start` and `stop` open and close the listening socket.
 
-    Statements are answered from `properties`, and `dumper` performs dumps. `ssl_context` is set if
-    TLS is offered, `fingerprint` is the SHA-256 of its certificate, and `require_tls` refuses
-    logins without TLS. `asking_context` also verifies certificates of clients.
+    `properties` supplies the values for SQL queries, and `dumper` streams binlog events.
+    `ssl_context` enables TLS, `fingerprint` is the SHA-256 of its certificate, and `require_tls`
+    refuses logins without TLS. `asking_context` is a TLS context that also verifies client
+    certificates.
     """
 
     def __init__(
@@ -123,21 +128,23 @@ class BinlogServer:
         tell_members: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         source_access: SourceAccess | None = None,
     ) -> None:
-        """Create the server for channel number `channel`, to which `properties` and `dumper`
-        belong.
+        """Set up the MySQL listener for the replication channel number `channel`, without opening a
+        socket yet. `properties` and `dumper` must belong to that channel.
 
-        Servers that share a `limiter` share its limits on connections.
+        Listeners that share a `limiter` share its connection limits.
         """
         self.channel = channel
         self.server_for_channel = server_of
-        """Returns the server of another channel, for users that are bound to that channel."""
+        """A function that returns another replication channel's listener by channel number. A
+        connection is handed to that listener if its user account belongs to that channel.
+        """
         self.wait_for_cluster_identity = has_identity
-        """Waits briefly for a new cluster's server id and uuid, and returns whether they are
-        known.
+        """A function that waits briefly until a new cluster has chosen the MySQL server id and UUID
+        that it shows to clients, and returns whether they are known.
         """
         self.wait_for_user_accounts = knows_accounts
-        """Waits briefly for this node to catch up, and returns whether it knows the user
-        accounts.
+        """A function that waits briefly for this node to catch up with the Raft log, and returns
+        whether the user accounts are known, so that logins can be checked.
         """
         self.gone = gone
         """A function that returns None while this server can serve its replication channel. Once
@@ -145,8 +152,8 @@ class BinlogServer:
         are disconnected.
         """
         self.report_ended_dumps = tell_members
-        """A function that reports the ended binlog dumps (see `pop_ended_dumps`) to the other nodes
-        of the cluster.
+        """A function that tells the other relay nodes which replicas were recently disconnected or
+        refused on this node.
         """
         self.source_access = source_access
         self.forwards_queries_to_source = False
@@ -155,8 +162,9 @@ class BinlogServer:
         """
         self._handed_over: set[Connection] = set()
         self.finished_recovery_users: set[str] = set()
-        """The users of point-in-time recoveries whose database server has received everything and
-        disconnected. A caller collects and removes the names.
+        """The temporary user accounts of point-in-time recoveries whose restored server has
+        received all its transactions and disconnected. Other code removes the names once it has
+        handled them.
         """
         self.properties = properties
         self.dumper = dumper
@@ -173,7 +181,7 @@ class BinlogServer:
         )
         self.users = UserDirectory()
         self.revoked = Revocations()
-        """Revoked client certificates."""
+        """The revoked client TLS certificates, with which logins are refused."""
         self.failed_logins = FailedLogins()
         self.replica_attach_attempts = AttachAttempts()
         self.connections = ConnectionRegistry(
@@ -188,7 +196,9 @@ class BinlogServer:
         self._begun = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run the tasks of the listener and of every connection until cancelled."""
+        """Host the tasks that accept and serve MySQL client connections, until cancelled. No socket
+        is opened until `start` is called.
+        """
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
@@ -204,26 +214,31 @@ class BinlogServer:
 
     @property
     def is_running(self) -> bool:
-        """Whether the server is listening."""
+        """Whether the socket for replica connections is open."""
         return self._listening is not None
 
     @property
     def address(self) -> Address | None:
-        """The address on which the server listens, with the actual port."""
+        """The address on which replicas can connect, with the actual port if port 0 was requested,
+        or None if the server is not listening.
+        """
         return self._address
 
     def problems(self) -> Iterator[Problem]:
-        """Return the problems with connection limits that an operator should know about."""
+        """Return the problems to report to an operator about this listener's limits on MySQL client
+        connections.
+        """
         return self._limiter.problems()
 
     async def start(self, address: Address) -> Address:
-        """Listen on this address instead of the earlier one; open connections stay.
+        """Start listening for replicas on `address`, replacing any earlier listening socket but
+        keeping open connections. Return the address with the actual port.
 
-        Returns the address with the real port. After a ListenError nothing has changed.
+        Raises ListenError, with nothing changed, if the socket cannot be opened.
         """
         async with self._changing:
-            # Wait briefly for `run` to begin, because the replication channel may have just been
-            # added.
+            # Wait briefly until this server's main task (`run`) has started, which may not be so
+            # yet if the replication channel has just been added.
             with trio.move_on_after(STARTUP_WAIT_SECONDS_MAX):
                 await self._begun.wait()
             if self._nursery is None:
@@ -276,8 +291,8 @@ class BinlogServer:
             self._end_unauthorized_dumps()
         for connection in (*self.connections, *self._handed_over):
             if is_gone and connection.dump is not None:
-                # Leave this dump running, because it ends as soon as the replica has received the
-                # error.
+                # Do not cancel this replica's connection. Its binlog stream was just told to end
+                # with an error, and closes by itself once that error is sent.
                 continue
             connection.is_server_stopping = True
             connection.scope.cancel()
@@ -290,17 +305,17 @@ class BinlogServer:
 
     @property
     def login_tls_context(self) -> ssl.SSLContext | None:
-        """The TLS context for the next login.
+        """The TLS context for the next client login.
 
-        Certificates are requested from clients only once an account needs one. From then on,
-        clients with a certificate of another authority are refused, as by MySQL.
+        Client certificates are requested only if some user account requires one. As in MySQL, any
+        client that then presents a certificate from an unknown CA is refused.
         """
         is_asking = self.users.need_certificates and self.asking_context is not None
         return self.asking_context if is_asking else self.ssl_context
 
     def set_users(self, users: Collection[ServerUser]) -> None:
-        """Replace the users. `session_rights` describes the effect on clients that are logged
-        in.
+        """Replace the user accounts that may log in, and end the binlog streams of replicas whose
+        accounts may no longer replicate. `session_rights` describes the effect on other sessions.
         """
         self.users.replace(users)
         before, self.forwards_queries_to_source = (
@@ -324,32 +339,37 @@ class BinlogServer:
             self._end_unauthorized_dumps()
 
     def track_moved_connection(self, connection: Connection) -> None:
-        """Remember a connection that another channel's server has taken over.
-
-        The connection ends when either server stops.
+        """Remember a client connection that was accepted here and moved to another replication
+        channel's listener at login, so that stopping this listener still closes it.
         """
         self._handed_over.add(connection)
 
     def end_dumps_in_purged_files(self, is_held: Callable[[str], bool]) -> None:
-        """End dumps that are reading purged files; see `ConnectionRegistry`."""
+        """Disconnect replicas that are stalled in a purged binlog file, because they keep its disk
+        space in use. `is_held` returns whether a file is still stored.
+        """
         self.connections.end_dumps_in_purged_files(is_held)
 
     def iter_replica_files(self) -> Iterator[tuple[str, str]]:
-        """Yield the replica uuid and current file of every running dump."""
+        """Yield the UUID of each connected replica and the binlog file that it is reading."""
         return self.connections.iter_replica_files()
 
     def pop_ended_dumps(self) -> list[ReplicaDisconnect]:
-        """Return and forget the dumps that ended since the last call, keeping each replica's last
-        dump.
+        """Return and forget the records of the replicas that were disconnected or refused since the
+        last call. Only the latest record of each replica is included.
         """
         return self.connections.pop_ended_dumps()
 
     def replicas(self) -> Collection[ReplicaStatus]:
-        """Return the status of every replica that has a running dump."""
+        """Return the position, lag and connection details of each replica that is currently
+        receiving the binlog.
+        """
         return self.connections.replicas()
 
     def attached_replica_ids(self) -> Sequence[str]:
-        """Return the identifier (`Session.replica`) of every replica that has a running dump."""
+        """Return an identifier (`Session.replica`) for each replica that is receiving the binlog
+        from this listener.
+        """
         return [session.replica for session in self.connections.iter_dumping_sessions()]
 
     def has_movable_replicas(self) -> bool:
@@ -368,7 +388,9 @@ class BinlogServer:
         return any(node.accepts_new_replicas and not node.is_asked for node in nodes)
 
     async def _serve_connection(self, stream: trio.SocketStream, slot: ConnectionSlot) -> None:
-        """Handle one connection from accept to close. The caller handles errors and closes it."""
+        """Serve one accepted MySQL client connection until it ends. The caller handles exceptions
+        and closes the socket.
+        """
         stream.socket.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_KEEPALIVE, 1)
         connection = self._register_connection(stream)
         metrics.SERVER_CONNECTIONS.inc()

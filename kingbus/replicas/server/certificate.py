@@ -1,11 +1,13 @@
-"""The cluster's own certificate, so that binlog servers offer TLS without configuration.
+"""Generates the cluster's self-signed TLS certificate, so that the relay offers TLS to MySQL
+clients without any configuration.
 
-Contains the certificate and its key, the RSA key for passwords that are sent without TLS, their
-sealed form in the log, and the TLS settings. As `mysqld` does at its first start, it uses RSA with
-2048 bits, ten years, and a common name without a host. It is self-signed, like MariaDB's: to verify
-it, a client names it as CA.
+The module also holds the RSA key that protects passwords sent without TLS, and encrypts both
+private keys for storage in the Raft log. Like `mysqld` at its first start, it uses 2048-bit RSA,
+ten years' validity, and a common name without a host. To verify the certificate, a client
+configures it as its CA.
 
-All nodes show the same one, because a replica may remember it and then connect to another node.
+All nodes present the same certificate, because a replica may pin it and then connect to another
+node.
 """
 
 import ssl
@@ -37,7 +39,10 @@ LOGIN_KEY_SEAL_PURPOSE: Final = "server-login-key"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GeneratedCertificate:
-    """A certificate with its keys. `number` counts the cluster's certificates from 1."""
+    """The cluster's self-signed TLS certificate for MySQL clients, with its private `key` and the
+    RSA `login_key` for passwords sent without TLS. `number` starts at 1 and rises with each
+    renewal.
+    """
 
     number: int
     certificate: str
@@ -46,16 +51,16 @@ class GeneratedCertificate:
 
     @classmethod
     def generate_first(cls, now: datetime) -> Self:
-        """Generate the cluster's first certificate and its keys. This takes about 0.2 s of a
-        core.
+        """Generate the cluster's first self-signed TLS certificate for MySQL clients, with its
+        private key and the RSA key for logins. This takes about 0.2 s of CPU time.
         """
         return cls._create_self_signed(
             now, number=1, login_key=_private_key_to_pem(_generate_rsa_key())
         )
 
     def renewed(self, now: datetime) -> Self:
-        """Generate the next certificate. The login key stays, since clients may have it in a
-        file.
+        """Generate a new TLS certificate and private key to replace this certificate. The RSA key
+        for logins without TLS is kept, because clients may have its public key in a file.
         """
         return self._create_self_signed(now, number=self.number + 1, login_key=self.login_key)
 
@@ -86,17 +91,17 @@ class GeneratedCertificate:
 
     @property
     def x509(self) -> x509.Certificate:
-        """The parsed certificate."""
+        """This TLS certificate, parsed from its PEM text."""
         return _parse_certificate(self.certificate)
 
     @property
     def fingerprint(self) -> bytes:
-        """The SHA-256 of the certificate."""
+        """The SHA-256 fingerprint of this TLS certificate."""
         return self.x509.fingerprint(hashes.SHA256())
 
     def to_encrypted_record(self, secret: ClusterSecret) -> ServerCertificate:
-        """Return the form that is stored in the log, with both keys encrypted by the cluster's
-        secret.
+        """Convert this TLS certificate to the record that is stored in the Raft log, with both
+        private keys encrypted by the cluster's `secret`.
         """
         return ServerCertificate(
             number=self.number,
@@ -107,7 +112,9 @@ class GeneratedCertificate:
 
     @classmethod
     def from_encrypted_record(cls, stored: ServerCertificate, secret: ClusterSecret) -> Self:
-        """Decrypt a certificate that was read from the log. Raises WrongKeyError."""
+        """Restore a TLS certificate from its record in the Raft log, decrypting its private keys
+        with the cluster's `secret`. Raises WrongKeyError if that secret does not fit.
+        """
         return cls(
             number=stored.number,
             certificate=stored.certificate,
@@ -135,16 +142,19 @@ class GeneratedCertificate:
 
 
 class LoginKey:
-    """The RSA key for passwords that are sent without TLS; implements `auth.RsaKey`.
+    """The RSA key with which MySQL clients encrypt their password when they log in without TLS.
+    Implements `auth.RsaKey`.
 
-    Clients that have the previous public key can still log in with it.
+    After the key is replaced, clients that have the previous public key can still log in.
     """
 
     def __init__(self) -> None:
         self._keys: tuple[auth.PrivateKey, ...] = ()
 
     def replace(self, pem: Secret) -> None:
-        """Use this key from now on."""
+        """Switch to the RSA private key `pem` for decrypting client passwords, and keep the
+        previous key as a fallback.
+        """
         key = serialization.load_pem_private_key(
             pem.reveal().encode(),
             password=None,
@@ -156,11 +166,15 @@ class LoginKey:
 
     @property
     def public_pem(self) -> bytes:
-        """The public key as PEM text."""
+        """The current RSA public key in PEM format, which a client uses to encrypt its password for
+        a login without TLS.
+        """
         return self._keys[0].public_pem
 
     def decrypt(self, ciphertext: bytes) -> bytes | None:
-        """Decrypt with the current or the previous key. Return None if neither key fits."""
+        """Decrypt a client's RSA-encrypted password with the current or the previous private key.
+        Return None if neither key fits.
+        """
         found = (key.decrypt(ciphertext) for key in self._keys)
         return next((plain for plain in found if plain is not None), None)
 

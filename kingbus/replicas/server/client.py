@@ -1,7 +1,7 @@
-"""One client of the binlog server: its commands, from the login (`client_login`) to a dump.
+"""Serves one MySQL client of the relay, from the login through its commands to its binlog stream.
 
-Statements go to `sql.queries` or `pass_through`, and a dump to `client_dump`. An error ends only
-this connection.
+`client_login` handles the login, `sql.queries` or `pass_through` the SQL statements, and
+`client_dump` the binlog stream. An error ends only this connection.
 """
 
 import math
@@ -69,13 +69,17 @@ seconds. A MySQL client shows an error only as the reply to a command, so the re
 next command.
 """
 REFUSAL_REPORT_SECONDS_MAX = 2.0
-"""The time limit for reporting a refused dump to the other members."""
+"""The time limit in seconds for telling the other relay nodes that a replica's request for the
+binlog was refused.
+"""
 
 _log = get_logger("binlog_server")
 
 
 class Client:
-    """Serves one client connection, from the greeting to the end of its commands or its dump."""
+    """Serves one MySQL client connection to the relay: sends the greeting, checks the login,
+    answers commands, and streams the binlog if the client requests it.
+    """
 
     def __init__(
         self,
@@ -99,7 +103,9 @@ class Client:
         return self._login.server
 
     async def run(self) -> None:
-        """Serve the connection until it ends. The caller closes the socket."""
+        """Serve the MySQL client until it disconnects or its connection is cancelled. The caller
+        closes the socket.
+        """
         try:
             with self._connection.scope:
                 await self._serve_client()
@@ -126,7 +132,9 @@ class Client:
             await self._send_final_error(error)
 
     async def _send_final_error(self, error: MySQLError) -> None:
-        """Send a final error to the client, unless it would land inside an answer of the source."""
+        """Send the client an ERR packet before its connection is closed, unless a query result from
+        the source is only partly copied, which the error would corrupt.
+        """
         if self._passing is None or self._passing.source.can_send_error:
             await self._wire.send_final_error(error)
 
@@ -136,7 +144,9 @@ class Client:
         return self._connection.session
 
     async def _serve_until_dump_command(self) -> BinlogDump | BinlogDumpGtid | None:
-        """Answer commands until one asks for a dump; None if the connection is to be closed."""
+        """Answer the client's commands until it sends COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID, and
+        return that command. Return None if the connection must be closed instead.
+        """
         source = self._create_source_session()
         try:
             if source is None:
@@ -158,9 +168,10 @@ class Client:
             return None
 
     async def _wait_for_command(self) -> bool:
-        """Wait briefly for a command, and return whether the client now expects an answer.
+        """After the client's session has failed, wait up to ERROR_DELIVERY_SECONDS_MAX for its next
+        command, and return whether it now awaits a reply.
 
-        Clients show an error only if it is the answer to a command.
+        A MySQL client shows an error only if it arrives as the reply to a command.
         """
         with trio.move_on_after(ERROR_DELIVERY_SECONDS_MAX):
             if self._protocol.phase is ConnectionPhase.COMMAND and not self._wire.is_sending:
@@ -211,8 +222,9 @@ class Client:
             if passing is None or not passing.source.is_busy:
                 self._connection.set_current_command(SLEEP, now=self.server.clock())
             event: Event | None = None
-            # No idle limit applies while answers are copied: a result may take longer, and the
-            # source's own wait_timeout ends the copying.
+            # Apply no idle timeout while the source's responses to forwarded queries are being
+            # copied to the client. A query may run longer than the timeout, and the source's own
+            # wait_timeout ends an idle session.
             is_copying = passing is not None and passing.source.is_copying
             with trio.move_on_after(math.inf if is_copying else IDLE_SECONDS_MAX):
                 event = await self._read_command()
@@ -313,16 +325,20 @@ class Client:
     def _register_replica(self, event: RegisterReplica) -> bytes:
         session = self._session
         if REPLICATION not in session.rights:
-            # A MySQL source answers an unprivileged COM_REGISTER_SLAVE with error 1045, and a dump
-            # command with error 1227.
+            # Refuse with error 1045 (access denied), as a MySQL source does for COM_REGISTER_SLAVE
+            # from a user without the REPLICATION SLAVE privilege. Only COM_BINLOG_DUMP gets error
+            # 1227.
             self._login.record_replica_attempt(is_refused=True)
             raise access_denied(session.user, session.host, using_password=True)
         self._connection.replica_registration = event
         return self._protocol.send_ok()
 
     async def _serve_dump_command(self, command: BinlogDump | BinlogDumpGtid) -> None:
-        """Serve a dump command to its end. The connection is closed after it in any case."""
-        # Programs other than servers may have the same connection attributes, but do not register.
+        """Handle COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID: check the client's privilege, and stream
+        the binlog until the stream ends or fails. The connection is always closed afterwards.
+        """
+        # Treat the client as a database server only if it also sent COM_REGISTER_SLAVE, because
+        # other programs may send the same connection attributes as a server.
         is_server = self._login.is_server and self._connection.replica_registration is not None
         try:
             self._session.require_any_right(REPLICATION, privilege="REPLICATION SLAVE")
@@ -354,8 +370,9 @@ class Client:
             await self._refuse_dump(error)
 
     async def _refuse_dump(self, error: MySQLError) -> None:
-        """Send the error. If it stops a replica for good, the other members are notified first:
-        this node could die, and nobody would know that the replica has stopped.
+        """Send the replica the error that ends its binlog stream. If the error stops replication
+        for good (1236), first tell the other relay nodes, so that the stopped replica is still
+        known if this node dies.
         """
         try:
             if classify_replica_refusal(error):
@@ -366,6 +383,8 @@ class Client:
 
 
 def _processlist_text(sql: str) -> str:
-    """Return a statement's text for SHOW PROCESSLIST, or "" if it may contain a password."""
+    """Return the text to show for a statement in SHOW PROCESSLIST. Only SHOW and SELECT statements
+    are shown, because others may contain a password.
+    """
     first = sql.lstrip()[:6].upper()
     return sql[: INFO_CHARACTERS_MAX + 1] if first.startswith(("SHOW", "SELECT")) else ""

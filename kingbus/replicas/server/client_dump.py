@@ -1,4 +1,6 @@
-"""A dump on a client's connection: its stream, the client's acknowledgements, and how it ends."""
+"""Runs the binlog stream on a replica's connection, reads the replica's semi-sync acknowledgements,
+and chooses the error with which the stream ends.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -35,8 +37,8 @@ _log = get_logger("binlog_server")
 
 
 class ClientDump:
-    """Runs one dump on a client's connection, up to the last event. `Client` then ends the
-    stream.
+    """Streams binlog events on one replica's connection. The caller, `Client`, sends the final EOF
+    or ERR packet afterwards.
     """
 
     def __init__(
@@ -51,7 +53,8 @@ class ClientDump:
         self._stream = stream
         if connection.account_at_login is not None and connection.account_at_login.tables:
             folds = server.properties.variable("lower_case_table_names") not in {None, "0"}
-            # A server in a point-in-time recovery does not count as a replica.
+            # Only real replicas also receive gh-ost's changelog tables, so exclude a restored
+            # server in a point-in-time recovery.
             is_replica = request.is_server and connection.end is None
             kind = PatternsWithGhostChangelogs if is_replica else TablePatterns
             tables = kind.from_patterns(connection.account_at_login.tables, ignore_case=folds)
@@ -68,12 +71,14 @@ class ClientDump:
 
     @property
     def next_sequence(self) -> int:
-        """The sequence number for the packet that ends the stream."""
+        """The MySQL sequence id for the EOF or ERR packet that ends the binlog stream."""
         return self._dump.progress.next_sequence
 
     @contextmanager
     def register_while_running(self) -> Iterator[None]:
-        """Register the dump in metrics and status, and end an older dump of the same replica."""
+        """Show this replica's binlog stream in metrics and status for the duration of the `with`
+        block, and end any older stream of the same replica.
+        """
         dump, request, thread_id = self._dump, self._dump.request, self._connection.thread_id
         self._server.connections.begin_dump(self._connection, dump)
         metrics.DUMP_CLIENTS.inc()
@@ -96,8 +101,8 @@ class ClientDump:
             _log.info("dump ends", thread_id=thread_id)
 
     def _update_semi_sync_metrics(self) -> None:
-        """Update the semi-sync metrics when a dump starts or ends. A replica that reconnects may
-        briefly have two dumps.
+        """Update the semi-sync metrics when a replica's binlog stream starts or ends. The replica's
+        metrics are removed only if it has no other stream, as it briefly may after a reconnect.
         """
         dump = self._dump
         if not dump.request.semi_sync:
@@ -112,9 +117,10 @@ class ClientDump:
             measured.remove_replica_metrics(dump.metrics_label)
 
     async def run(self) -> bool:
-        """Send events until the dump ends. Raises the MySQLError that is to be sent to the client.
+        """Send binlog events to the replica until the stream ends, and return True if the caller
+        should send an EOF packet. Raises the MySQLError that the caller must send instead.
 
-        Return False if no more packets may be sent, because the client has disconnected or has
+        Return False if nothing more may be sent, because the replica has disconnected or has
         received half a packet.
         """
         dump, sink = self._dump, SendingSink(self._stream)
@@ -130,7 +136,8 @@ class ClientDump:
                 except MySQLError as error:
                     failure = error
                 except CorruptRecordError:
-                    # Use error 1236. After any other error a replica reconnects and shows nothing.
+                    # Report damaged binlog data with error 1236, which stops the replica and shows
+                    # the message. After any other error it would silently reconnect.
                     failure = fatal_dump_error(
                         "The log of this relay node is damaged, see `kingbus status`. Use another "
                         "node, or start the replica again after the repair"
@@ -169,10 +176,11 @@ class ClientDump:
         return finished
 
     def _purged_file_error(self) -> MySQLError:
-        """Build the error for a dump that a purge has ended.
+        """Build the error for a replica that was disconnected because its binlog file was purged
+        from this node.
 
-        Error 1236 stops a replica for good, so it is used only if the file can really no longer be
-        served.
+        Error 1236 stops replication for good, so a retryable error is used if the file can still be
+        served from the archive.
         """
         at, request = self._dump.progress, self._dump.request
         if any(name == at.file for name, _ in self._server.properties.binlog_files()):
@@ -180,9 +188,10 @@ class ClientDump:
         return next_log_not_found(request.file_name, request.position, at.file, at.position)
 
     async def _read_client_input(self, sink: SendingSink, gone: trio.CancelScope) -> None:
-        """Read what the client sends during a dump, until it closes or the dump ends.
+        """While the binlog is being streamed, read from the replica's connection, and cancel `gone`
+        when the replica disconnects.
 
-        Semi-sync acknowledgements are recorded. Anything else is ignored, as by a source.
+        Semi-sync acknowledgements are recorded, and other data is ignored, as by a MySQL source.
         """
         dump = self._dump
         try:

@@ -1,4 +1,6 @@
-"""A client's login: TLS, its password, the delay after failures, and the start of its session."""
+"""Handles a MySQL client's login to the relay: the TLS handshake, the password check, delays after
+failed logins, and the creation of the session.
+"""
 
 import ssl
 
@@ -45,9 +47,10 @@ _log = get_logger("binlog_server")
 
 
 class ClientLogin:
-    """Performs the login of one connection.
+    """Authenticates one MySQL client connection and creates its session.
 
-    `server` is the binlog server that currently owns the connection; see `_move_to_user_channel`.
+    The attribute `server` changes if the user account belongs to another replication channel's
+    listener.
     """
 
     def __init__(
@@ -62,7 +65,8 @@ class ClientLogin:
         self._wire = wire
         self._protocol = wire.protocol
         self._slot = slot
-        # This is true if the client's connection attributes look like those of a database server.
+        # Whether the client's connection attributes identify it as a MySQL or MariaDB server, and
+        # not a tool or CDC connector.
         self.is_server = False
         self._is_prompt = False
         self._replica = ""
@@ -70,14 +74,16 @@ class ClientLogin:
         # empty. Those programs repeat a refused login, and the repeats are recognized by this id.
         self._tool_process = ""
         self.user = ""
-        # This is true while the client has been asked for the full password and has not sent it.
+        # Whether the client was asked for its password in caching_sha2_password's full
+        # authentication and has not answered. Disconnecting at this point counts as a failed login.
         self._owes_password = False
         self._delayed_seconds = 0.0
 
     async def run(self) -> bool:
-        """Perform the login, and return whether it succeeded.
+        """Authenticate the MySQL client within LOGIN_SECONDS_MAX, and return whether the login
+        succeeded.
 
-        Raises ClientGoneError and ProtocolError.
+        Raises ClientGoneError if the client disconnects, and ProtocolError for invalid packets.
         """
         try:
             with trio.move_on_after(LOGIN_SECONDS_MAX):
@@ -142,7 +148,9 @@ class ClientLogin:
                     raise AssertionError(event)
 
     async def _start_tls(self, context: ssl.SSLContext, unread: bytes) -> ConnectionTls:
-        """Begin TLS. Raises trio.BrokenResourceError."""
+        """Perform the TLS handshake with the client, switch the connection to TLS, and return the
+        negotiated details. Raises trio.BrokenResourceError if the handshake fails.
+        """
         try:
             self._wire.stream, negotiated = await accept_tls(
                 self._wire.stream, context, unread=unread
@@ -188,8 +196,8 @@ class ClientLogin:
             and not await server.wait_for_cluster_identity()
             and self.is_server
         ):
-            # Refuse replicas until the cluster's identity is known, because a replica would
-            # remember a server uuid that is about to change.
+            # Refuse a replica until a new cluster has chosen the server UUID that it presents,
+            # because the replica would store a UUID that is about to change.
             await self._wire.send_final_error(
                 internal_error("this node is still starting; try again later")
             )
@@ -241,11 +249,14 @@ class ClientLogin:
         elif self._protocol.capabilities & FORMAT_CHANGING_CAPABILITIES:
             raise internal_error(f"user {login.name} has changed during the login; connect again")
         else:
-            # The source checks the database name later, if a statement is ever forwarded.
+            # This user's queries are forwarded to the source, so store the database name unchecked.
+            # The source validates it when the first query is forwarded.
             session.database = database
 
     async def _delay_login(self, seconds: float) -> None:
-        """Wait until this login has been delayed by `seconds` in all."""
+        """Delay the login to slow down password guessing, so that all delays of this login add up
+        to `seconds`.
+        """
         before = self._delayed_seconds
         if seconds > before:
             if not before:
@@ -254,7 +265,8 @@ class ClientLogin:
             await trio.sleep(seconds - before)
 
     def record_replica_attempt(self, *, is_refused: bool) -> None:
-        # Record only database servers, because a person's mistyped password is no cluster problem.
+        # Record the connection attempt for the cluster's status only if the client is a database
+        # server, because a person's mistyped password does not indicate a broken replica.
         if self.is_server:
             host = self._connection.host
             self.server.replica_attach_attempts.record_attempt(
@@ -262,7 +274,9 @@ class ClientLogin:
             )
 
     def _record_failed_login(self, user: str, **more: str) -> float:
-        """Count and log a failed login, and return the seconds by which to delay the answer."""
+        """Count and log a failed login, and return the seconds to wait before replying to the
+        client, which slows down password guessing.
+        """
         host = self._connection.host
         metrics.SERVER_LOGIN_FAILURES.inc()
         self.record_replica_attempt(is_refused=True)
@@ -312,8 +326,9 @@ class ClientLogin:
         return event
 
     def _move_to_user_channel(self, login: ServerUser) -> bool:
-        """Move the connection to the channel that the user is bound to. Return False if that
-        fails.
+        """If the user account `login` belongs to another replication channel, hand the connection
+        over to that channel's listener. Return False if that listener is missing or already uses
+        the thread id.
         """
         server, connection = self.server, self._connection
         bound = login.channel
@@ -328,5 +343,7 @@ class ClientLogin:
         return True
 
     def check_still_valid(self) -> None:
-        """Raise MySQLError if the login is no longer valid."""
+        """Raise MySQLError if the client may no longer use its session, for example because its
+        account was dropped or its password was changed since the login.
+        """
         check_login(self._connection, self.server)

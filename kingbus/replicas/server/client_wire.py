@@ -1,4 +1,6 @@
-"""Moves bytes between a client's socket and the protocol, with deadlines for sending."""
+"""Reads and writes a MySQL client's socket on behalf of the protocol parser, with timeouts for
+sending.
+"""
 
 import secrets
 
@@ -29,7 +31,7 @@ from kingbus.replicas.wire.streams import Stream
 from kingbus.texts import escape_and_truncate
 
 VERSION_CHARACTERS_MAX = 60
-"""MySQL's limit for the version string."""
+"""The maximum length of the server version string in the MySQL handshake packet."""
 
 NET_WRITE_TIMEOUT_SECONDS = 60.0
 """The time limit for sending an answer to a client, like MySQL's net_write_timeout. Binlog dumps
@@ -45,7 +47,9 @@ class ClientGoneError(Exception):
 
 
 class ClientProtocolStream:
-    """A client's byte stream and protocol state. The login wraps `stream` in TLS or compression."""
+    """Combines a MySQL client's socket with the protocol parser for that connection. During the
+    login, `stream` may be replaced by a TLS or compressed stream.
+    """
 
     def __init__(
         self, server: ServerContext, connection: Connection, stream: trio.SocketStream
@@ -74,16 +78,19 @@ class ClientProtocolStream:
             raise ClientGoneError
 
     async def send_final_error(self, error: MySQLError) -> None:
-        """Send an error as the last packet of the connection, if the client still reads."""
+        """Send the client an ERR packet before its connection is closed, waiting at most
+        FINAL_PACKET_SECONDS_MAX.
+        """
         if self.is_sending:
-            return  # Send nothing, because the error would land inside an unfinished answer.
+            return  # An earlier response was interrupted midway, so an ERR packet would corrupt it.
         with trio.move_on_after(FINAL_PACKET_SECONDS_MAX, shield=True):
             await self.stream.send_all(self.protocol.send_error(error))
 
     async def event(self) -> Event:
-        """Read until the protocol has an event, and return it. Raises ClientGoneError.
+        """Read from the client's socket until the MySQL protocol parser yields an event, such as a
+        login step or a command, and return it. Raises ClientGoneError if the client disconnects.
 
-        If the event is a `Send`, the caller has to send its data.
+        For a `SendToClient` event, the caller must send its data.
         """
         while isinstance(event := self.protocol.next_event(), NoEventReason):
             assert event is NEED_DATA, "an answer is owed"
@@ -95,13 +102,15 @@ class ClientProtocolStream:
 
 
 def default_auth_plugin_for(flavor: str) -> str:
-    """Return the login plugin for the greeting. MariaDB's clients may lack MySQL's default."""
+    """Return the authentication plugin to announce in the MySQL handshake. For MariaDB it is
+    mysql_native_password, because MariaDB clients may lack caching_sha2_password.
+    """
     return MYSQL_NATIVE_PASSWORD if flavor == MARIADB else CACHING_SHA2_PASSWORD
 
 
 def greeting_version(version: str) -> str:
-    """Return the version for the greeting, with the prefix that MariaDB 10 adds for old
-    replicas.
+    """Return the server version string for the MySQL handshake packet. A MariaDB 10 version gets
+    the prefix `5.5.5-`, as real MariaDB 10 servers send it for old replicas.
     """
     version = escape_and_truncate(version, VERSION_CHARACTERS_MAX)
     read = parse_server_version(version)

@@ -1,4 +1,6 @@
-"""Defines the interface through which a connection uses its binlog server (`BinlogServer`)."""
+"""Defines the interface through which the code for one client connection accesses the MySQL
+listener (`BinlogServer`) that accepted it.
+"""
 
 import ssl
 from collections.abc import Awaitable, Callable
@@ -32,8 +34,8 @@ class BinlogDumpRunner(Protocol):
 
 
 class ServerContext(Protocol):
-    """The state that all connections of one channel share. `BinlogServer` documents the
-    attributes.
+    """The state that all client connections of one replication channel's MySQL listener share, such
+    as user accounts and TLS settings. `BinlogServer` implements it.
     """
 
     channel: int
@@ -48,7 +50,7 @@ class ServerContext(Protocol):
     report_ended_dumps: Callable[[], Awaitable[None]]
     source_access: SourceAccess | None
 
-    # The following attributes are used for logins.
+    # The following attributes are needed to authenticate MySQL clients.
     forwards_queries_to_source: bool
     users: UserDirectory
     revoked: Revocations
@@ -63,7 +65,8 @@ class ServerContext(Protocol):
     @property
     def login_tls_context(self) -> ssl.SSLContext | None: ...
 
-    # The following methods move a connection to the server of another replication channel.
+    # The following members hand a client connection over to another replication channel's listener,
+    # if its user account belongs to that channel.
     @property
     def server_for_channel(self) -> "Callable[[int], ServerContext | None]": ...
     def track_moved_connection(self, connection: Connection) -> None: ...

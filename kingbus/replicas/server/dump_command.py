@@ -1,4 +1,6 @@
-"""Builds a dump request from a client's dump command and the user variables that it has set."""
+"""Builds a `DumpRequest` from a replica's COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID command and the
+user variables that it set beforehand, such as its heartbeat period.
+"""
 
 from kingbus.binlog.gtid import ReplicaGtids
 from kingbus.binlog.header import FIRST_EVENT_POSITION
@@ -15,8 +17,8 @@ from kingbus.texts import escape_and_truncate
 def build_identity_only_request(
     command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool
 ) -> DumpRequest:
-    """Build a request that only identifies the client, for recording a failure of
-    `build_dump_request`.
+    """Build a `DumpRequest` with only the replica's server id and UUID. It is used to record which
+    replica was refused when its binlog request was invalid or not allowed.
     """
     return DumpRequest(
         kind="position",
@@ -28,16 +30,19 @@ def build_identity_only_request(
 
 
 def _is_non_blocking(command: BinlogDump | BinlogDumpGtid) -> bool:
-    """Return whether the dump stops at the end of the log. With server id 0 it always does."""
+    """Return whether the client wants the binlog stream to end at the newest event instead of
+    waiting for more. As in MySQL, server id 0 implies this.
+    """
     return bool(command.flags & DumpFlag.NON_BLOCK) or command.server_id == 0
 
 
 def build_dump_request(
     command: BinlogDump | BinlogDumpGtid, session: Session, *, is_server: bool = False
 ) -> DumpRequest:
-    """Build the request for a dump command. Raises MySQLError if the command cannot be served.
+    """Combine a replica's COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID command with its session's user
+    variables into a `DumpRequest`. Raises MySQLError if the command cannot be served.
 
-    `is_server` is described in DumpRequest.
+    `is_server` says that the client is a database server and not a CDC tool.
     """
     properties = session.properties
     variables = session.user_variables
@@ -57,7 +62,8 @@ def build_dump_request(
     flags = command.flags
     return DumpRequest(
         kind="position" if gtid_set is None else "gtid",
-        # A MariaDB replica that reconnects also sends file and position, which are to be ignored.
+        # A MariaDB replica that uses GTIDs also sends a binlog file and position when it
+        # reconnects. Ignore them, because its GTID position takes precedence.
         file_name="" if isinstance(gtid_set, MariadbGtidPosition) else command.file,
         position=FIRST_EVENT_POSITION
         if isinstance(gtid_set, MariadbGtidPosition)
@@ -70,8 +76,8 @@ def build_dump_request(
         not in {"0", "OFF"},
         wants_annotations=is_mariadb and bool(flags & MARIADB_SEND_ANNOTATE_ROWS),
         non_blocking=_is_non_blocking(command),
-        # Ignore the heartbeat flag for MariaDB, whose clients use the same bit with another
-        # meaning.
+        # Ignore MySQL's flag for version 2 heartbeat events if the client or the source is MariaDB,
+        # where the same bit has another meaning.
         heartbeat_v2_accepted=bool(flags & DumpFlag.USE_HEARTBEAT_EVENT_V2)
         and not variables.uses_mariadb_dump_flags
         and not is_mariadb,
@@ -81,6 +87,7 @@ def build_dump_request(
         replica_uuid=escape_and_truncate(variables.replica_uuid),
         is_server=is_server,
         rising_names=properties.rising_names if isinstance(properties, ServedProperties) else None,
-        # If semi-sync is not offered, the request is ignored, as by a source without the plugin.
+        # Ignore the replica's request for semi-sync if the relay does not offer it, as a MySQL
+        # source without the semi-sync plugin would.
         semi_sync=variables.wants_semi_sync and session.offers_semi_sync,
     )

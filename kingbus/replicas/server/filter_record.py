@@ -1,4 +1,6 @@
-"""Records that a server reads with a table filter, so that it never becomes the source."""
+"""Records in the cluster that a replica receives only some tables (`--tables`), so that this
+incomplete server is never promoted to source.
+"""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,8 +1,9 @@
-"""The properties that this node reports as a source: identity, version, GTID sets, files, receiver.
+"""Provides the values that a relay node shows to MySQL clients as if it were a source server:
+server id, UUID, version, GTID sets, binlog files and replication status.
 
-The cluster's server id and server uuid are derived from a number in the log or the cluster id,
-so every node computes the same ones. `sql.queries` answers statements from them. Values that
-replicas read are never None.
+The server id and UUID are derived from the cluster id or a number in the Raft log, so all nodes
+show the same values. `sql.queries` answers SQL statements from these values. Values that replicas
+read are never None.
 """
 
 import hashlib
@@ -46,19 +47,25 @@ from kingbus.state.relay_state import RelayState
 from kingbus.state.rising_names import MonotonicFileNames
 
 FALLBACK_SERVER_VERSION = "8.4.0-kingbus"
-"""The version in the greeting while no source is known. Replicas of all versions accept it."""
+"""The server version announced in the MySQL handshake until the source's version is known. Replicas
+of all versions accept it.
+"""
 
 
 @cache
 def derive_server_id(cluster_id: int) -> int:
-    """Derive a cluster's server id, between 2^30 and 2^31, a range that operators rarely use."""
+    """Derive the MySQL server id of a relay cluster from a hash of its cluster id. The result lies
+    between 2^30 and 2^31, a range that operators rarely use.
+    """
     digest = hashlib.sha1(b"kingbus server id" + cluster_id.to_bytes(8, "big"))  # noqa: S324
     return int.from_bytes(digest.digest()[:4], "big") & 0x3FFFFFFF | 0x40000000
 
 
 @cache
 def derive_server_uuid(cluster_id: int) -> str:
-    """Derive a cluster's server uuid from its cluster id."""
+    """Derive the MySQL server UUID of a relay cluster from a hash of its cluster id, so that all
+    nodes present the same UUID.
+    """
     digest = hashlib.sha1(b"kingbus server uuid" + cluster_id.to_bytes(8, "big"))  # noqa: S324
     return str(uuid.UUID(bytes=digest.digest()[:16], version=5))
 
@@ -88,17 +95,17 @@ class ClusterIdentity:
 
     @property
     def server_id(self) -> int:
-        """The cluster's server id."""
+        """The MySQL server id that all relay nodes present to the source and to replicas."""
         return self.server_id_of(self._state().source_config)
 
     @property
     def server_uuid(self) -> str:
-        """The cluster's server uuid."""
+        """The MySQL server UUID that all relay nodes present to the source and to replicas."""
         return self.server_uuid_of(self._state().source_config)
 
     def reported(self, source: str) -> tuple[str, int]:
-        """Return the host and port that the relay registers with this source; see
-        `address_to_report_to_source`.
+        """Return the host and port that the relay announces to the server `source` when it
+        registers as a replica, as `report_host` and `report_port` would.
         """
         return address_to_report_to_source(
             self._state().servers, 0, hostname=socket.gethostname(), source=source
@@ -106,22 +113,26 @@ class ClusterIdentity:
 
     @property
     def group_name(self) -> str:
-        """The name of the group of nodes for MySQL's managed source list; it never changes."""
+        """The group UUID under which replicas list the relay nodes for MySQL's asynchronous
+        connection failover. It never changes.
+        """
         return self._derived_server_uuid
 
     def server_id_of(self, config: SourceConfig | None) -> int:
-        """Return the cluster's server id under `config`, which need not be the current
-        configuration.
+        """Return the MySQL server id that the relay presents under the source configuration
+        `config`: the configured id, or else the id derived from the cluster id.
         """
         return (config.server_id if config is not None else 0) or self._derived_server_id
 
     def server_uuid_of(self, config: SourceConfig | None) -> str:
-        """Return the cluster's server uuid under `config`, which need not be the current one."""
+        """Return the MySQL server UUID that the relay presents under the source configuration
+        `config`: the configured UUID, or else the UUID derived from the cluster id.
+        """
         return (config.server_uuid if config is not None else "") or self._derived_server_uuid
 
 
 class ReceiverStatus(Protocol):
-    """The status of the receiver, the task on the leader that pulls the binlog from the source."""
+    """The status of the relay's own replication from the source, which runs on the Raft leader."""
 
     @property
     def status(self) -> str: ...
@@ -134,27 +145,35 @@ class ReceiverStatus(Protocol):
 
 
 class BinlogPurgeFunction(Protocol):
-    """A callable that makes the cluster purge binlog files. It returns notes for the client, and
-    raises MySQLError.
+    """A callable that performs PURGE BINARY LOGS on the whole cluster. It returns the notes for
+    SHOW WARNINGS, and raises MySQLError on failure.
     """
 
     async def __call__(self, *, to: str, before: float | None) -> Sequence[SqlWarningNote]: ...
 
 
 class ArchivedFiles(Protocol):
-    """Files that are served from the archive after they were purged from the log."""
+    """The binlog files that were purged from the relay nodes' disks but can still be served from
+    the archive (S3 or a directory).
+    """
 
     def files(self) -> Sequence[FileRow]:
-        """Return the archived files that precede the log's oldest file, oldest first."""
+        """Return the archived binlog files that are older than the oldest file on this node's disk,
+        oldest first.
+        """
         ...
 
     def purged(self) -> GtidSet:
-        """Return the GTIDs of the transactions that precede all archived files."""
+        """Return the GTIDs of the transactions that are older than all archived binlog files, and
+        so can no longer be served.
+        """
         ...
 
 
 def _receiver_error_number(status: ReceiverStatus) -> int:
-    """Return the error number for SHOW REPLICA STATUS: 2003 while retrying, 13117 once stopped."""
+    """Return the MySQL error number to show in SHOW REPLICA STATUS for the relay's replication from
+    the source: 0 without an error, 2003 while reconnecting, and 13117 after a fatal error.
+    """
     if not status.error:
         return 0
     return 13117 if status.status == "error" else 2003
@@ -189,11 +208,11 @@ class ServedProperties(ClusterIdentity):
         advertised: Callable[[], Address | None] = lambda: None,
         drawn: Callable[[], int] = int,
     ) -> None:
-        """Create the properties of one channel.
+        """Set up the values that clients of one replication channel see.
 
-        `others` returns the properties of the other visible channels, by name. `source_nodes`
-        returns the nodes that serve this channel's replicas. `advertised` returns the address at
-        which replicas reach this node's listener, if one is configured.
+        `others` returns the same values for the other channels, by name. `source_nodes` returns the
+        relay nodes that serve this channel. `advertised` returns the address at which replicas
+        reach this node, if one is configured.
         """
         self._advertised = advertised
         self.channel_name = channel_name
@@ -210,12 +229,13 @@ class ServedProperties(ClusterIdentity):
         self._until_purge = until_purge
         self.semi_sync = semi_sync
         self.before: ArchivedFiles | None = None
-        """The files that are served from the archive; None if there is no archive."""
+        """The binlog files that were purged from this node but are still served from the archive,
+        or None if no archive is configured.
+        """
         self.hostname = hostname
         self.rising_names: Callable[[], MonotonicFileNames] | None = None
-        """A function that provides renumbered file names, whose numbers keep increasing across
-        changes of the source. It is set for connectors, which see these names instead of the normal
-        ones.
+        """A function that provides renumbered binlog file names, whose numbers keep increasing even
+        when the source changes. It is set only for CDC connectors, which are shown these names.
         """
 
     def with_renumbered_file_names(self) -> "ServedProperties":
@@ -227,8 +247,8 @@ class ServedProperties(ClusterIdentity):
         return shown
 
     def name_of_source_file(self, name: str) -> str:
-        """Return the name that connectors see for a file of the latest source, even before it
-        arrives.
+        """Convert the `name` of a binlog file on the current source to the renumbered name that CDC
+        connectors see, even if the relay has not received that file yet.
         """
         state = self._state()
         return state.monotonic_file_names.renumber_source_file_name(state.epoch, name)
@@ -248,24 +268,29 @@ class ServedProperties(ClusterIdentity):
 
     @property
     def reached_at(self) -> tuple[str, int]:
-        """Host and port of this node's listener, by which failover tools name it."""
+        """The host and port at which MySQL clients reach this relay node, and by which failover
+        tools identify it. The port is 0 if the node is not listening.
+        """
         own = self._listener_address()
         if own is None:
             return self.hostname, 0
         return self.hostname if own.is_wildcard else own.host, own.port
 
     def reported(self, source: str) -> tuple[str, int]:
-        """Return the host and port to register with this source, preferring this node's
-        listener.
+        """Return the host and port that the relay announces to the server `source` when it
+        registers as a replica, preferring this node's own MySQL listener.
         """
         own, servers = self._listener_address(), dict(self._state().servers)
         if own is not None:
-            # Store this node's listener under the key 0, which is not the id of any cluster member.
+            # Add this node's listening address under the unused member id 0, which the call below
+            # prefers over the other nodes' addresses.
             servers[0] = ServerConfig(started=True, address=str(own))
         return address_to_report_to_source(servers, 0, hostname=self.hostname, source=source)
 
     def preferred_node_for_replica(self, replica: str) -> str:
-        """Return the name of the node to which a replica should move, or "" if it may stay."""
+        """Return the name of the relay node to which `replica` should reconnect to balance the
+        load, or "" if it should stay on its current node.
+        """
         return self._spreading.preferred_node_for_replica(replica, self.source_nodes())
 
     @property
@@ -277,14 +302,18 @@ class ServedProperties(ClusterIdentity):
 
     @property
     def version(self) -> str:
-        """The version in the greeting, on which replicas' behaviour depends."""
+        """The server version that the relay announces in the MySQL handshake, by which replicas
+        choose their protocol features. Unless configured, it is the source's version.
+        """
         source = self._state().source
         own = source.source_version if source is not None else ""
         return self._version or own or FALLBACK_SERVER_VERSION
 
     @property
     def gtid_mode(self) -> str:
-        """ON if the relay uses GTIDs, otherwise the source's value, which replicas must match."""
+        """The value of @@gtid_mode that replicas see. It is ON if the relay replicates by GTID, and
+        otherwise the source's value, but at most ON_PERMISSIVE.
+        """
         source, config = self._state().source, self._state().source_config
         if source is None:
             return "OFF" if config is not None and config.mode == POSITION_MODE else "ON"
@@ -298,7 +327,7 @@ class ServedProperties(ClusterIdentity):
         return "ON_PERMISSIVE" if has_gtids else source.gtid_mode or "OFF"
 
     def _newest_file_has_gtids(self) -> bool:
-        """Return whether the newest file has transactions with GTIDs."""
+        """Return whether the relay's newest binlog file contains any transaction with a GTID."""
         state = self._state()
         if not state.files:
             return False
@@ -322,7 +351,7 @@ class ServedProperties(ClusterIdentity):
 
     @property
     def port(self) -> int:
-        """The listener's port; 0 without a listener."""
+        """The TCP port on which this node accepts MySQL clients, or 0 if it is not listening."""
         address = self._listening()
         return address.port if address is not None else 0
 
@@ -333,16 +362,20 @@ class ServedProperties(ClusterIdentity):
         return str(self._state().executed)
 
     def gtid_binlog_pos(self) -> str:
-        """Return the GTID of the last visible transaction of each MariaDB domain."""
+        """Return the value of MariaDB's @@gtid_binlog_pos: the GTID of the last complete
+        transaction in each replication domain.
+        """
         return str(self._state().mariadb_position)
 
     def gtid_binlog_state(self) -> str:
-        """Return the GTID of the last visible transaction of each server in each MariaDB domain."""
+        """Return the value of MariaDB's @@gtid_binlog_state: the last GTID of each server in each
+        replication domain.
+        """
         return format_gtid_binlog_state(self._state().executed, self._state().mariadb_position)
 
     def mariadb_primary_server_ids(self) -> list[int]:
-        """Return the ids of the MariaDB servers that have been a source or have written a
-        transaction.
+        """Return the server ids of all MariaDB servers from which the relay has replicated, or that
+        appear in its executed GTIDs.
         """
         state = self._state()
         found = {
@@ -356,7 +389,9 @@ class ServedProperties(ClusterIdentity):
         )
 
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
-        """Return MariaDB's GTID position at a file position, or None if no event begins there."""
+        """Compute MariaDB's BINLOG_GTID_POS(): the GTID position at `position` in the binlog
+        `file`, or None if no stored event begins there.
+        """
         state = self._state()
         row = state.find_file_by_name(file) if file else next(iter(state.files), None)
         if row is None or position > row.end_position:
@@ -370,7 +405,9 @@ class ServedProperties(ClusterIdentity):
         return None if found is None else str(found)
 
     def gtid_purged(self) -> str:
-        """Return, on one line, the GTIDs that a replica needs but that can no longer be served."""
+        """Return the value of @@gtid_purged on one line: the GTIDs that the relay can no longer
+        serve, except those that an operator has declared lost.
+        """
         return str(self._purged_gtid_set())
 
     def _purged_gtid_set(self) -> GtidSet:
@@ -384,7 +421,9 @@ class ServedProperties(ClusterIdentity):
         return source.variables.get(name) if source is not None else None
 
     def binlog_files(self) -> Sequence[tuple[str, int]]:
-        """Return the file names as clients see them, with their visible sizes, oldest first."""
+        """Return the name and size of each binlog file for SHOW BINARY LOGS, oldest first,
+        including archived files.
+        """
         before = self.before.files() if self.before is not None else ()
         return [
             (self._file_name_for_client(row), row.end_position)
@@ -403,14 +442,16 @@ class ServedProperties(ClusterIdentity):
         )
 
     def bytes_until_purge(self, file: str) -> int | None:
-        """Return how many bytes can be written before this file is purged; None if it is not
-        stored.
+        """Return how many more binlog bytes the relay can receive before it must purge the binlog
+        `file`, or None if that file is not stored.
         """
         row = self._state().find_file_by_name(file)
         return None if row is None else self._until_purge(row.first_index)
 
     async def receiver(self) -> ReplicaStatusValues | None:
-        """Return the receiver's status for SHOW REPLICA STATUS, or None if there is no source."""
+        """Return the status of the relay's own replication from the source for SHOW REPLICA STATUS,
+        or None if no source is configured.
+        """
         status = await self._receiver()
         state = self._state()
         config, source = state.source_config, state.source
@@ -439,13 +480,17 @@ class ServedProperties(ClusterIdentity):
         )
 
     def as_of_recovery_end(self, end: LogEnd) -> "ServedProperties":
-        """Return a view of the properties in which the log stops at `end`."""
+        """Return a view of these server values for a point-in-time recovery, in which the binlog
+        files and GTID sets stop at the position `end`.
+        """
         return _PropertiesAsOf(self, end)
 
     async def purge_binlogs(
         self, *, to: str = "", before: float | None = None
     ) -> Sequence[SqlWarningNote]:
-        """Perform PURGE BINARY LOGS, and return the notes for the client."""
+        """Execute PURGE BINARY LOGS TO the file `to` or BEFORE the Unix time `before`, and return
+        the notes for SHOW WARNINGS.
+        """
         return await self._purge(to=to, before=before)
 
     async def binlog_events(
@@ -470,10 +515,11 @@ class ServedProperties(ClusterIdentity):
 
 
 class _PropertiesAsOf(ServedProperties):
-    """The properties for a client that sees the log as it was at `end`.
+    """The server values shown to a restored server during a point-in-time recovery, in which the
+    binlog files and GTID sets stop at the position `end`.
 
-    Everything else comes from `live`. Semi-sync is not offered, because no commit on the source may
-    wait for a server that is being recovered.
+    All other values are those of `live`. Semi-sync is not offered, because no commit may wait for
+    such a server.
     """
 
     def __init__(self, live: ServedProperties, end: LogEnd) -> None:

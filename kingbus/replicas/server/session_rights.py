@@ -1,12 +1,10 @@
-"""The effect of changed users and revoked certificates on clients that are logged in.
+"""Applies changes of user accounts and revoked certificates to clients that are already logged in.
 
-Rights apply from the next statement on. A client whose user was dropped, or whose password has
-changed since the login, is refused then. A dump continues after a change of the password, so that
-this does not interrupt replicas; it ends if its user may no longer replicate. A client whose
-certificate was revoked is treated like one whose user was dropped.
+New privileges apply from the next statement. That statement is refused if the account was dropped,
+the certificate was revoked, or the password, `--tables` or `--queries-as` has changed.
 
-A session keeps the tables and the source account of its login, and is refused once they change. A
-dump whose tables change ends in a way that makes a replica connect again.
+A replica's running binlog stream survives a password change. It ends if the account may no longer
+replicate, and a change of `--tables` makes the replica reconnect.
 """
 
 from kingbus.accounts.users import REPLICATION, ServerUser
@@ -16,8 +14,9 @@ from kingbus.replicas.server.context import ServerContext
 
 
 def check_login(connection: Connection, server: ServerContext) -> None:
-    """Refresh the session's rights before a statement. Raises MySQLError if the login is
-    invalid.
+    """Before a client's statement runs, update its session's privileges from its current user
+    account. Raises MySQLError if the account was dropped, or its password, table filter or query
+    forwarding has changed since the login.
     """
     session, login = connection.session, connection.account_at_login
     assert session is not None
@@ -39,7 +38,9 @@ def check_login(connection: Connection, server: ServerContext) -> None:
 
 
 def error_if_dump_not_allowed(connection: Connection, server: ServerContext) -> MySQLError | None:
-    """Return the error that ends a dump whose user may no longer read this channel, or None."""
+    """Return the error with which a replica's running binlog stream must end because its account
+    was dropped, lost REPLICATION SLAVE, or has a different table filter. Otherwise return None.
+    """
     assert connection.account_at_login is not None
     user = _current_user_account(connection, connection.account_at_login, server)
     if user is None:
@@ -60,7 +61,10 @@ def _user_changed_error(user: ServerUser, option: str) -> MySQLError:
 def _current_user_account(
     connection: Connection, login: ServerUser, server: ServerContext
 ) -> ServerUser | None:
-    """Return the user's current account, or None if the connection may no longer use it."""
+    """Return the current version of the account with which the client logged in. Return None if the
+    account was dropped or restricted to another replication channel, or the client's certificate
+    was revoked.
+    """
     user = server.users.find_current_user_record(login)
     if user is None or user.channel not in {0, server.channel}:
         return None

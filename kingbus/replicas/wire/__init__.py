@@ -1,7 +1,6 @@
-"""The bytes of a client's connection.
-
+"""Implements the byte streams of MySQL client connections.
 | module | contains |
 |---|---|
-| `streams` | sending and receiving |
-| `secure_stream`, `compressed_stream` | TLS and compression |
+| `streams` | sending packets to a socket, from memory or from a file |
+| `secure_stream`, `compressed_stream` | TLS, and MySQL's compressed protocol |
 """

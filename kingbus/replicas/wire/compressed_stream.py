@@ -1,10 +1,8 @@
-"""Compresses a connection's data into MySQL's compressed frames, once both sides have agreed.
+"""Implements MySQL's compressed protocol for client connections that have negotiated it.
 
-Small frames are compressed on the event loop, and large ones in a thread, since compressing
-releases the interpreter lock. This module must not depend on the packets inside the frames.
-
-Compression does not change the packets or their sequence numbers, so no other module needs to know
-about frames.
+Small frames are compressed on the event loop, and large frames in a thread, because compression
+releases the GIL. The MySQL packets inside the frames are not changed, and this module must not
+depend on their content.
 """
 
 from typing import Final
@@ -45,18 +43,20 @@ class CompressedStream:
         self._sequence = 0
 
     def continue_frame_numbering(self) -> None:
-        """Continue the numbering of the received frames, because an answer is sent next."""
+        """Make the next compressed frame sent continue the sequence numbers of the client's last
+        frame, as the MySQL protocol requires for the response to a command.
+        """
         self._sequence = self._reader.next_sequence
 
     @property
     def can_send_nowait(self) -> bool:
-        """Whether the underlying stream can send without waiting."""
+        """Whether the socket or TLS stream beneath the compression supports non-blocking writes."""
         return self._direct.can_send_nowait
 
     def send_nowait(self, data: BytesLike) -> bool:
-        """Compress and send without waiting; False if `send_remaining_bytes` has to finish.
-
-        Large data is left to `send_remaining_bytes` entirely, which compresses it in a thread.
+        """Compress `data` and send it without blocking. Return False if the caller must finish with
+        `send_remaining_bytes`, because the socket is full or the data is so large that it must be
+        compressed in a thread.
         """
         if len(data) > INLINE_COMPRESS_BYTES:
             self._for_thread = data
@@ -68,12 +68,16 @@ class CompressedStream:
         return self._direct.send_nowait(frame)
 
     async def send_remaining_bytes(self) -> None:
-        """Send the data that `send_nowait` could not send without waiting."""
+        """Finish a `send_nowait` call that returned False, by compressing and sending the remaining
+        data.
+        """
         data, self._for_thread = self._for_thread, b""
         await (self.send_all(data) if data else self._direct.send_remaining_bytes())
 
     async def send_all(self, data: BytesLike) -> None:
-        """Send complete frames, so that the client can read them without waiting for more."""
+        """Compress `data` into frames of MySQL's compressed protocol, and send all of them without
+        buffering.
+        """
         for piece in split_into_frames(data):
             if len(piece) <= INLINE_COMPRESS_BYTES:
                 frame = encode_frame(self._codec, piece, self._sequence)
@@ -89,7 +93,8 @@ class CompressedStream:
             await self._stream.send_all(frame)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
-        """Return the content of the next frame, of any size, or b"" at the end of the stream.
+        """Receive the next frame of MySQL's compressed protocol and return its decompressed
+        content, which may exceed `max_bytes`. Return b"" if the client has closed the connection.
 
         Raises ProtocolError for a malformed frame.
         """

@@ -21,8 +21,8 @@ from kingbus.replicas.wire.streams import (
 )
 
 ENCRYPT_CHUNK_BYTES: Final = 512 << 10
-"""The most bytes that are encrypted at once. This covers every send of a dump except the largest
-packets, of which each connection would otherwise hold two copies, one of them until it is closed.
+"""The maximum bytes that are encrypted for TLS in one step. Larger MySQL packets are split, because
+each connection would otherwise hold two full copies in memory, one of them until it is closed.
 """
 
 DECRYPT_CHUNK_BYTES: Final = 16 << 10
@@ -37,8 +37,8 @@ class SecureStream:
     """
 
     def __init__(self, stream: Stream, context: ssl.SSLContext, *, unread: bytes) -> None:
-        """Wrap `stream`. `unread` is the part of the client's hello that was already read from
-        it.
+        """Wrap a client's `stream` for server-side TLS. `unread` has the bytes of the TLS
+        ClientHello that were already read from the stream.
         """
         self._stream = stream
         self._socket = socket_of(stream)
@@ -47,9 +47,8 @@ class SecureStream:
         self.tls = context.wrap_bio(self._came, self._leaves, server_side=True)
 
     async def do_tls_handshake(self) -> None:
-        """Perform the TLS handshake.
-
-        Raises trio.BrokenResourceError, after OpenSSL's alert has told a client why.
+        """Perform the server's side of the TLS handshake. On failure, send the client a TLS alert
+        and raise trio.BrokenResourceError.
         """
         while True:
             try:
@@ -65,8 +64,9 @@ class SecureStream:
                 break
         if self.tls.version() != "TLSv1.3":
             await self.send_remaining_bytes()
-        # With TLS 1.3 the pending bytes are session tickets. They are sent with the first answer,
-        # because not every client reads before it has asked for something.
+        # With TLS 1.3, the bytes still unsent after the handshake are session tickets. Leave them
+        # to go out with the first MySQL response, because some clients do not read until they have
+        # sent a request.
 
     async def _receive_ciphertext(self) -> None:
         data = await self._stream.receive_some(DECRYPT_CHUNK_BYTES)
@@ -77,14 +77,16 @@ class SecureStream:
 
     @property
     def can_send_nowait(self) -> bool:
-        """Whether sending without waiting is possible, which needs a plain socket underneath."""
+        """Whether this TLS connection supports non-blocking writes, which requires that it runs
+        directly on a socket.
+        """
         return self._socket is not None
 
     can_send_from_file = can_send_nowait
 
     def send_nowait(self, data: bytes | bytearray | memoryview) -> bool:
-        """Encrypt and send without waiting. Return False if `send_remaining_bytes` has to
-        finish.
+        """Encrypt `data` and send it without blocking. Return False if the socket did not take
+        everything; the caller must then call `send_remaining_bytes`.
         """
         self._encrypt(data)
         if self._socket is None:
@@ -97,7 +99,9 @@ class SecureStream:
         return False
 
     async def send_remaining_bytes(self) -> None:
-        """Send the encrypted bytes that are still pending."""
+        """Send any TLS output that has been encrypted but not yet written to the socket, waiting if
+        necessary.
+        """
         if leaves := self._leaves.read():
             await self._stream.send_all(leaves)
 
@@ -117,8 +121,8 @@ class SecureStream:
             raise trio.BrokenResourceError(f"TLS: {error}") from error
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Return decrypted bytes, or b"" at the end of the stream, with or without a
-        close_notify.
+        """Receive and decrypt data from the client. Return b"" if the client has closed the
+        connection, with or without a TLS close_notify.
         """
         await trio.lowlevel.checkpoint()
         while True:
@@ -139,10 +143,11 @@ class SecureStream:
 async def accept_tls(
     stream: Stream, context: ssl.SSLContext, *, unread: bytes
 ) -> tuple[SecureStream, tuple[str, str, Mapping[str, Any] | None]]:
-    """Perform the server's TLS handshake, and return the secure stream and what was negotiated.
+    """Perform the server's TLS handshake on a client connection. Return the TLS stream and a tuple
+    of the protocol version, the cipher and the client's certificate (as from
+    `SSLSocket.getpeercert`).
 
-    The latter is the protocol version, the cipher, and the client's certificate as
-    `SSLSocket.getpeercert` returns it. Raises trio.BrokenResourceError if the handshake fails.
+    Raises trio.BrokenResourceError if the handshake fails.
     """
     secure = SecureStream(stream, context, unread=unread)
     await secure.do_tls_handshake()

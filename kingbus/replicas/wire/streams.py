@@ -1,7 +1,8 @@
-"""Sends packets to replicas, so that even a cancelled send completes its last packet.
+"""Writes binlog packets to replicas' sockets, from memory or from a file, so that even a cancelled
+send does not leave half a packet.
 
-A dump writes to a `SendingSink`; `secure_stream` adds TLS. This module must not depend on the MySQL
-protocol. It assumes only that each buffer contains whole packets.
+This module must not depend on the MySQL protocol. It assumes only that each buffer contains whole
+packets.
 """
 
 import errno
@@ -24,30 +25,34 @@ has a link slower than 28 kB/s, so its connection is closed.
 """
 
 FINISH_SECONDS_MAX = 1.0
-"""The time limit for sending the rest of a buffer when a dump is ended. The error packet with the
-reason can only follow a whole packet.
+"""When a replica's binlog stream is ended, a send in progress gets this many seconds to finish,
+because the ERR packet with the reason can only follow a complete packet.
 """
 
 YIELD_AFTER_BYTES = 1 << 20
-"""How many bytes are sent before other tasks get to run. That takes about 0.3 ms, from a file or
-from memory.
+"""A task that sends binlog events to a replica yields to the event loop after this many bytes,
+which take about 0.3 ms to send.
 """
 
 NONBLOCKING_SEND_BYTES_MAX = 64 << 10
-"""The largest buffer that `SendingSink.send` sends without letting other tasks run."""
+"""Buffers up to this many bytes are written to a replica's socket directly, without first yielding
+to the event loop.
+"""
 
 FILE_READ_CHUNK_BYTES = 384 << 10
-"""How many bytes are read from a file and encrypted at once. This much stays in the processor's
-cache.
+"""When binlog events are sent from a file over TLS, this many bytes are read and encrypted at a
+time, which fit into the processor's cache.
 """
 
 PAGE_CACHE_PROBE_SPACING = 64 << 10
-"""One byte in each piece of this size is read to see whether a part of a file is in the page cache.
-The kernel caches larger pieces; if it did not, the event loop would wait for the disk once."""
+"""Before `sendfile` is called on the event loop, one byte in every this many is read without
+blocking, to check that the file range is in the page cache. Sampling suffices because the kernel
+caches larger chunks.
+"""
 
 
 class Stream(Protocol):
-    """A connection, with or without TLS."""
+    """The byte stream of a MySQL client connection, which may be plain, encrypted or compressed."""
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None: ...
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray: ...
@@ -56,23 +61,23 @@ class Stream(Protocol):
 
 @runtime_checkable
 class SendsAtOnce(Protocol):
-    """A stream that can send without waiting."""
+    """A client connection that supports non-blocking writes."""
 
     @property
     def can_send_nowait(self) -> bool:
-        """Whether `send_nowait` can send anything on this connection."""
+        """Whether this connection supports non-blocking writes with `send_nowait`."""
         ...
 
     @property
     def can_send_from_file(self) -> bool:
-        """Whether packets may be sent straight from a file, in pieces that ignore packet
-        boundaries.
+        """Whether this connection can be fed raw chunks of a file that do not end at MySQL packet
+        boundaries. A compressed connection cannot.
         """
         ...
 
     def send_nowait(self, data: bytes | bytearray | memoryview) -> bool:
-        """Send as much as the socket accepts. Return False if bytes remain for
-        `send_remaining_bytes`.
+        """Write as much of `data` as the socket accepts without blocking. Return False if bytes
+        remain; the caller must then call `send_remaining_bytes`.
         """
         ...
 
@@ -87,8 +92,8 @@ def socket_of(stream: Stream) -> trio.socket.SocketType | None:
 def send_without_waiting(
     connection: trio.socket.SocketType, data: bytes | bytearray | memoryview
 ) -> int:
-    """Send without waiting, and return how many bytes were sent. Errors are left to the next
-    send.
+    """Write `data` to the socket without blocking, and return the number of bytes written. A socket
+    error gives 0, and is raised by the caller's next blocking send.
     """
     try:
         return os.write(connection.fileno(), data)
@@ -97,7 +102,9 @@ def send_without_waiting(
 
 
 class _PlainStream:
-    """Implements `SendsAtOnce` for a stream without TLS, which may have no socket."""
+    """Adds non-blocking writes to an unencrypted stream. If the stream has no socket, all data is
+    left for `send_remaining_bytes`.
+    """
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
@@ -123,12 +130,16 @@ class _PlainStream:
 
 
 def as_nonblocking_sender(stream: Stream) -> SendsAtOnce:
-    """Return the stream as a `SendsAtOnce`, wrapping it if it is not one."""
+    """Return an object for non-blocking writes to `stream`: the stream itself if it supports them,
+    or else a wrapper.
+    """
     return stream if isinstance(stream, SendsAtOnce) else _PlainStream(stream)
 
 
 class FileNotSendableError(KingbusError):
-    """The system cannot send this file to a socket, as on some network file systems."""
+    """The `sendfile` system call does not support this file, as on some network file systems, so
+    its data must be read and sent normally.
+    """
 
 
 _SENDFILE_UNSUPPORTED_ERRNOS = frozenset(
@@ -138,17 +149,20 @@ _SENDFILE_UNSUPPORTED_ERRNOS = frozenset(
 
 
 class ThreadRunner(Protocol):
-    """Runs a blocking call in a thread, and waits for its end in any case."""
+    """A callable that runs a blocking function in a worker thread and returns its result. It waits
+    for the function to finish even if the task is cancelled.
+    """
 
     async def __call__(self, function: Callable[[], bool]) -> bool: ...
 
 
 class SendingSink:
-    """The output of a dump. Each buffer contains whole packets with their sequence numbers.
+    """Writes a binlog stream to a replica's connection. Each buffer must contain whole MySQL
+    packets.
 
-    A cancelled send first completes its buffer. Call `shorten_send_timeout` before you cancel, to
-    limit that to a second. `is_broken` is set after a failed send: the replica may have half a
-    packet.
+    A cancelled send first completes its buffer; call `shorten_send_timeout` before cancelling to
+    limit that to a second. `is_broken` is true after a failed send, when the replica may have half
+    a packet.
     """
 
     def __init__(self, stream: Stream) -> None:
@@ -156,13 +170,15 @@ class SendingSink:
         self._direct = as_nonblocking_sender(stream)
         self._sending: trio.CancelScope | None = None
         self._seconds_max = SEND_SECONDS_MAX
-        # This counts the bytes sent since other tasks last had a chance to run.
+        # The bytes sent to the replica since this task last yielded to the event loop.
         self._sent_at_once = 0
         self.is_broken = False
 
     @property
     def connection(self) -> trio.socket.SocketType | None:
-        """The socket, if data goes to it unchanged; None with TLS."""
+        """The replica's socket, or None if the connection uses TLS or compression, so that data
+        cannot be written to the socket directly.
+        """
         return socket_of(self._stream)
 
     async def send(self, buffers: bytes | bytearray | memoryview) -> None:
@@ -179,15 +195,15 @@ class SendingSink:
 
     @property
     def can_send_nowait(self) -> bool:
-        """Whether a small buffer can be sent without waiting."""
+        """Whether the replica's connection supports non-blocking writes with `send_nowait`."""
         return self._direct.can_send_nowait
 
     def send_nowait(self, buffer: bytes | bytearray | memoryview) -> bool:
-        """Send a small buffer without waiting. Return False if bytes remain; then call
-        `send_remaining_bytes`.
+        """Send a small buffer to the replica without blocking. Return False if the socket did not
+        take everything; the caller must then call `send_remaining_bytes`.
 
-        Bytes remain only if the socket is full. When a thousand replicas get each transaction, a
-        trip through the event loop costs more than the sending.
+        This avoids a trip through the event loop, which matters when a thousand replicas get each
+        transaction.
         """
         self.is_broken = True
         self._sent_at_once += len(buffer)
@@ -196,19 +212,24 @@ class SendingSink:
         return not self.is_broken
 
     async def send_remaining_bytes(self) -> None:
-        """Send the bytes that `send_nowait` left over, waiting as `send` does."""
+        """Finish a `send_nowait` call that returned False, waiting until the replica's socket has
+        taken the remaining bytes.
+        """
         await self._send_shielded(self._direct.send_remaining_bytes)
 
     @property
     def can_send_from_file(self) -> bool:
-        """Whether `send_file` is possible: over a socket, with or without TLS."""
+        """Whether `send_file` can send packets from disk to this replica. That works with and
+        without TLS, but not with compression.
+        """
         return self._direct.can_send_from_file
 
     async def send_file(self, packets: PacketFile, in_thread: ThreadRunner) -> None:
-        """Send packets from a file. Call this only if `can_send_from_file` is true.
+        """Send the replica MySQL packets straight from a file on disk. Call this only if
+        `can_send_from_file` is true.
 
-        Besides the errors of `send`, this raises a KingbusError if the file cannot be opened.
-        Nothing was sent then.
+        Raises trio.BrokenResourceError if the replica is gone or too slow, and KingbusError if the
+        file cannot be opened or read.
         """
         assert self.can_send_from_file
         connection = self.connection
@@ -239,10 +260,8 @@ class SendingSink:
         await trio.lowlevel.checkpoint_if_cancelled()
 
     def shorten_send_timeout(self) -> None:
-        """Shorten the time limit for sending, because the dump is being ended.
-
-        The shorter limit applies to the current buffer, and to the second part of a packet that is
-        sent in two parts.
+        """Limit the current and all later sends to FINISH_SECONDS_MAX, because the replica's binlog
+        stream is being ended and must not wait long for a stalled client.
         """
         self._seconds_max = FINISH_SECONDS_MAX
         if self._sending is not None:
@@ -251,7 +270,9 @@ class SendingSink:
 
 
 class _FileSender:
-    """The base class for sending a range of packets from a file. Call `close` afterwards."""
+    """The base class for sending a byte range of MySQL packets from a file to a replica. Call
+    `close` afterwards to close the file.
+    """
 
     def __init__(self, packets: PacketFile) -> None:
         self.has_begun = False
@@ -280,9 +301,10 @@ class _FileSender:
 
 
 class _BufferedFileSender(_FileSender):
-    """Sends packets from a file to a stream that has to encrypt them, without parsing them.
+    """Sends MySQL packets from a file to a replica's TLS connection through a buffer, without
+    parsing them.
 
-    Data in the page cache is read on the event loop, and all other data in a thread.
+    Data in the page cache is read on the event loop, and other data in a thread.
     """
 
     def __init__(self, packets: PacketFile, stream: Stream) -> None:
@@ -292,7 +314,7 @@ class _BufferedFileSender(_FileSender):
         self._count = 0
 
     async def run(self, in_thread: ThreadRunner) -> None:
-        """Read and send all the packets, piece by piece."""
+        """Read the MySQL packets from the file in chunks, and send each chunk to the replica."""
         while self._left:
             if not self._read(may_block=False):
                 await in_thread(partial(self._read, may_block=True))
@@ -322,12 +344,12 @@ class _BufferedFileSender(_FileSender):
 
 
 class _SendfileSender(_FileSender):
-    """Sends packets from a file to a socket with `sendfile`, so that they are never copied here.
+    """Sends MySQL packets from a file to a replica's socket with the `sendfile` system call,
+    without copying them into this process.
 
-    What is in the page cache is sent from the event loop, because switching to a thread takes about
-    as long as sending a batch. Everything else is sent in a thread, which may wait for the disk. A
-    thread that reaches the end also closes the file, because the last close of a removed file takes
-    time.
+    Data in the page cache is sent from the event loop, because a thread switch takes as long as the
+    send. Other data is sent in a thread, which then also closes the file, because closing a deleted
+    file can be slow.
     """
 
     def __init__(self, packets: PacketFile, connection: trio.socket.SocketType) -> None:
@@ -335,7 +357,9 @@ class _SendfileSender(_FileSender):
         self._connection = connection
 
     async def run(self, in_thread: ThreadRunner) -> None:
-        """Send all the packets, waiting whenever the socket is full."""
+        """Send the whole range of MySQL packets from the file to the replica with `sendfile`,
+        waiting whenever the socket is full.
+        """
         while True:
             if self._is_in_page_cache():
                 is_full = self._send(min(self._left, YIELD_AFTER_BYTES))
@@ -348,7 +372,9 @@ class _SendfileSender(_FileSender):
                 await trio.lowlevel.wait_writable(self._connection)
 
     def _is_in_page_cache(self) -> bool:
-        """Return whether the next part of the file is in the page cache, judging by samples."""
+        """Return whether the next bytes to send are in the page cache, so that `sendfile` will not
+        block on the disk. Only sample bytes are tested.
+        """
         try:
             self._open(may_block=False)
             end = self._offset + min(self._left, YIELD_AFTER_BYTES)
@@ -361,7 +387,9 @@ class _SendfileSender(_FileSender):
         return True
 
     def _send_rest(self) -> bool:
-        """Send as much as the socket accepts, and return whether it is full. Runs in a thread."""
+        """In a worker thread, send the remaining bytes of the file range until the socket is full,
+        and return whether it is full.
+        """
         self._open(may_block=True)
         is_full = self._send(self._left)
         if not self._left:
@@ -369,7 +397,9 @@ class _SendfileSender(_FileSender):
         return is_full
 
     def _send(self, size: int) -> bool:
-        """Send up to `size` bytes, and return whether the socket is full."""
+        """Send up to `size` bytes from the file to the replica with `sendfile`, and return True if
+        the socket became full first.
+        """
         try:
             while size:
                 sent = os.sendfile(self._connection.fileno(), self._file, self._offset, size)

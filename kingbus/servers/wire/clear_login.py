@@ -1,8 +1,9 @@
-"""Pure functions that decide, for every login, whether a server may learn the password itself.
+"""Decides whether a database server may be sent the actual password during a login. This module
+does no I/O.
 
-Most logins only prove that the client knows the password. But whoever answers at an address can
-demand the password itself: in clear text, inside TLS with a certificate of its own, or encrypted
-with an RSA key that it has just sent.
+Most authentication plugins use a challenge and response, which does not reveal the password. But an
+impostor at the server's address could ask for the actual password: in clear text, inside TLS with
+its own certificate, or encrypted with its own RSA key.
 """
 
 from enum import Enum, auto
@@ -13,25 +14,27 @@ from kingbus.servers.wire.parsec import PARSEC_PLUGIN_NAME as PARSEC
 
 SEND_PASSWORD_OPTION: Final = "--send-password"
 VERIFYING_TLS_MODES: Final = frozenset({"verify-ca", "verify-identity"})
-"""The modes of TLS in which there is no connection without a verified certificate."""
+"""The TLS modes in which a connection fails unless the server's certificate is verified."""
 
 
 class PasswordDemand(Enum):
-    """How much of the password a server asks for during the login."""
+    """The form in which a server's authentication plugin asks for the password: as a challenge
+    response, encrypted, or in clear text.
+    """
 
     PROOF = auto()
     """The server asks only for the response to a challenge, which does not reveal the password."""
     PASSWORD = auto()
-    """The server asks for the password itself, inside TLS or encrypted with the server's RSA key.
-    The old, broken scramble counts as this too.
+    """The server asks for the actual password, protected by TLS or by the server's RSA key. The
+    insecure pre-4.1 password scramble is treated the same way.
     """
     CLEAR_TEXT = auto()
     """The server asks for the unencrypted password, even without TLS, as PAM and LDAP need it."""
 
 
 _PASSWORD_DEMAND_BY_PLUGIN: Final = {
-    # caching_sha2_password asks only for a proof at first. A later request for full authentication
-    # is checked separately.
+    # caching_sha2_password begins with a challenge and response. If the server then asks for the
+    # actual password (full authentication), that request is checked separately.
     "caching_sha2_password": PasswordDemand.PROOF,
     "mysql_native_password": PasswordDemand.PROOF,
     "client_ed25519": PasswordDemand.PROOF,
@@ -48,8 +51,8 @@ class PasswordWithheldError(SourceRefusedError):
 
 
 def password_demand_of_plugin(plugin: str) -> PasswordDemand:
-    """Return what this authentication plugin asks for first. An unknown plugin may ask for the
-    password.
+    """Return the form in which the MySQL authentication `plugin` first asks for the password. An
+    unknown plugin is assumed to ask for the actual password, not a challenge response.
     """
     return _PASSWORD_DEMAND_BY_PLUGIN.get(plugin, PasswordDemand.PASSWORD)
 
@@ -57,11 +60,12 @@ def password_demand_of_plugin(plugin: str) -> PasswordDemand:
 def check_password_may_be_sent(
     demand: PasswordDemand, *, is_trusted: bool, tls_mode: str, is_encrypted: bool
 ) -> None:
-    """Raise SourceRefusedError unless the server may have the password in the form that it asks
-    for.
+    """Raise SourceRefusedError if a server asks for the actual password during login, and it is not
+    safe to send.
 
-    `is_trusted` means that the server is a stored source, or that an operator has allowed it to
-    have the password.
+    A server with a verified TLS certificate may always have the password. Any other server must be
+    `is_trusted` (a configured source, or allowed by an operator), and gets clear text only over TLS
+    or if TLS is explicitly disabled.
     """
     if demand is PasswordDemand.PROOF or tls_mode in VERIFYING_TLS_MODES:
         return

@@ -29,9 +29,9 @@ REPORT_HOST_BYTES_MAX: Final = 60
 
 
 def to_gtid_resume_point(point: ResumePoint) -> ResumePoint:
-    """Change where the relay resumes replication from a file and position to its executed GTID set.
-
-    This is for a source that no longer has the binlog file under the name that the relay knows.
+    """Return a copy of `point`, the place where the relay resumes replication, that resumes by GTID
+    set instead of by file and position. This is needed if the source no longer has the binlog file
+    under the known name.
     """
     return replace(
         point, by_position=False, last_transaction=None, dump_position=FIRST_EVENT_POSITION
@@ -91,14 +91,12 @@ def _split_command_byte_and_body(payload: bytes) -> tuple[int, bytes]:
 def clamp_resume_point_to_4gib(
     point: ResumePoint, version: str, flavor: str = MYSQL
 ) -> ResumePoint:
-    """Return the resume point, moved to the beginning of its file if this source cannot start past
-    4 GiB.
+    """Return the binlog `point` at which the relay resumes replication, moved back to the start of
+    its file if the position exceeds 4 GiB and the source cannot start there.
 
-    COM_BINLOG_DUMP has 32 bits for the position. From 5.7 on, the GTID form takes a file and a
-    64-bit position; a 5.6 source does not find what follows (measured). MariaDB has no such form,
-    and sources without GTIDs refuse it. With those sources the file is read again from its
-    beginning, and known events are dropped on arrival. A file grows past 4 GiB only through a
-    transaction of that size.
+    COM_BINLOG_DUMP has a 32-bit position. COM_BINLOG_DUMP_GTID has 64 bits, but works for this only
+    on MySQL 5.7 or later with GTIDs. With other sources the file is read again, and known events
+    are dropped on arrival. Only a huge transaction makes a file exceed 4 GiB.
     """
     is_old = flavor == MARIADB or parse_server_version(version).is_mysql_before(5, 7)
     if (
@@ -111,8 +109,8 @@ def clamp_resume_point_to_4gib(
 
 
 def mariadb_start_gtid_position(point: ResumePoint) -> str | None:
-    """Return the GTID position to set on MariaDB before a dump by GTID, or None for a dump by
-    position.
+    """Return the value for MariaDB's `@slave_connect_state` that resumes replication at `point`, or
+    None if replication resumes by file and position.
     """
     return None if point.by_position else str(point.last_gtids)
 

@@ -1,8 +1,8 @@
-"""A socket to a source that sends and receives compressed frames.
+"""A socket wrapper for MySQL's compressed protocol, used on connections to a source server.
 
-It has the methods of `socket.socket` that are used on a plain connection, so it can replace one,
-blocking or not. The only thing it knows about packets is that the fourth byte sent is the packet's
-number, which starts at 0 with each command.
+The wrapper has the `socket.socket` methods that kingbus needs, so it can replace a blocking or
+non-blocking socket. It does not parse packets, except that sequence number 0 in the fourth byte
+sent marks a new command.
 """
 
 import socket
@@ -38,7 +38,9 @@ class CompressedSocket:
         return self._socket
 
     def sendall(self, data: bytes) -> None:
-        """Send one or more packets of one command."""
+        """Compress `data`, which holds MySQL packets of one command, and send the resulting
+        frames.
+        """
         if data[3] == 0:
             self._sequence = 0
         for piece in split_into_frames(data):

@@ -88,11 +88,10 @@ _login_progress_context: ContextVar[LoginProgress] = ContextVar("login progress"
 
 
 class PasswordGuardConnection(Connection):
-    """A PyMySQL connection that checks at each step of the login whether the server may be sent the
-    password itself; see `clear_login`.
+    """A PyMySQL connection that refuses to send the actual password to an untrusted server. PyMySQL
+    alone would send it in whatever form the server demands.
 
-    PyMySQL alone would send whatever the server demands. Connecting raises SourceRefusedError if
-    the server asks for the password but may not have it.
+    Connecting raises SourceRefusedError in that case. The module `clear_login` has the rules.
     """
 
     _auth_plugin_name: str
@@ -120,8 +119,8 @@ class PasswordGuardConnection(Connection):
         progress.is_greeted = True
 
     def _request_authentication(self) -> None:
-        # Check before the handshake response if the plugin is sha256_password, because it sends the
-        # password in that first response.
+        # With the plugin sha256_password, the first login packet already carries the actual
+        # password, so check now whether the server may have it.
         if self._auth_plugin_name == "sha256_password":
             self._check_password_demand(PasswordDemand.PASSWORD)
         self._is_logging_in = True
@@ -196,9 +195,8 @@ class ClientProxyConnection(PasswordGuardConnection):
         self._collation_id: int | None = traits.charset
 
     def write_packet(self, payload: bytes) -> None:
-        """Write a packet, inserting the client's collation if the packet belongs to the handshake.
-
-        PyMySQL itself can name only a character set's default collation there.
+        """Write a MySQL packet. In the login packets, replace the collation id with the one that
+        the relay's client chose, because PyMySQL can only send a character set's default collation.
         """
         collation, version = self._collation_id, cast("Parts", self).server_version
         if collation is not None:
@@ -218,11 +216,15 @@ class ClientProxyConnection(PasswordGuardConnection):
         super().write_packet(payload)
 
     def set_character_set(self, charset: str, collation: str | None = None) -> None:
-        """Do nothing, because PyMySQL's SET NAMES would replace the client's choice."""
+        """Do nothing. PyMySQL calls this method after the login to send SET NAMES, which would
+        override the collation that the relay's client chose.
+        """
 
 
 class _CompressedSocketFile:
-    """Replaces the file object over the socket from which PyMySQL reads."""
+    """A file-like object that replaces PyMySQL's `_rfile`, so that PyMySQL reads decompressed data
+    from a `CompressedSocket`.
+    """
 
     def __init__(self, compressed: CompressedSocket) -> None:
         self._compressed = compressed
@@ -235,8 +237,8 @@ class _CompressedSocketFile:
 
 
 def enable_connection_tls(parts: Parts, tls: TlsOptions, context: SSLContext) -> None:
-    """Enable TLS on a connection directly, because PyMySQL's options cannot combine `preferred`
-    with a certificate.
+    """Enable TLS with `context` by setting PyMySQL's private fields. PyMySQL's public options
+    cannot combine optional TLS (the mode `preferred`) with a certificate.
     """
     parts.ctx = context
     parts.ssl = True

@@ -32,8 +32,8 @@ unsupported compression."""
 _ACCOUNT_REFUSED_ERROR_CODES: Final = frozenset(
     (1130, 1251, 1524, 1698, 1820, 1862, 3118, 3955, 4151)
 )
-"""The errors for an account that is not for this host, has an unusable plugin, has expired or is
-locked.
+"""The MySQL error codes that refuse a login whatever the password: the host is not allowed, the
+authentication plugin is unusable, the password has expired, or the account is locked.
 """
 
 _CERTIFICATE_REFUSED_KEYWORDS: Final = ("CERTIFICATE", "UNKNOWN_CA")
@@ -130,8 +130,8 @@ def is_tls_too_old(error: pymysql.err.MySQLError) -> bool:
 
 
 def _translate_tls_error(address: str, error: ssl.SSLError) -> ServerError:
-    """Translate a failed TLS handshake. The result allows a retry only if the connection was
-    lost.
+    """Convert the error of a failed TLS handshake to SourceUnreachableError if the connection was
+    merely lost, so that a retry may help, and otherwise to SourceRefusedError.
     """
     if isinstance(error, ssl.SSLCertVerificationError):
         return SourceRefusedError(

@@ -17,7 +17,9 @@ NONCE_BYTES: Final = 32
 DERIVED_KEY_BYTES: Final = 32
 
 _AUTH_MORE_DATA_PREFIX: Final = b"\x01"
-"""The prefix of the server's messages for a plugin, except the first one."""
+"""The byte (AuthMoreData) with which the server prefixes each authentication plugin message after
+the first.
+"""
 _PBKDF2_METHOD_BYTE: Final = ord("P")
 _PBKDF2_ROUNDS_MIN: Final = 1024
 _PBKDF2_DOUBLINGS_MAX: Final = 10
@@ -33,7 +35,9 @@ class ParsecLogin:
         self._connection = connection
 
     def authenticate(self, packet: Any) -> Any:
-        """Continue the login after the server's random bytes; returns the server's last packet."""
+        """Complete a login with MariaDB's `parsec` plugin: read the server's nonce from `packet`,
+        request the salt, and send the signature. Return the server's final packet.
+        """
         connection = self._connection
         theirs = packet.read_all()
         # Send an empty packet, which asks the server for the account's salt.
@@ -47,10 +51,11 @@ class ParsecLogin:
 
 
 def compute_parsec_response(password: bytes, salt: bytes, *, theirs: bytes, own: bytes) -> bytes:
-    """Return the client's random bytes and its signature. Raises SourceRefusedError for an unknown
-    method.
+    """Compute the login response for MariaDB's `parsec` plugin: the client's nonce `own`, followed
+    by an Ed25519 signature of both nonces with a key derived from the password.
 
-    The first two bytes of `salt` give the method, and how often its 1024 rounds are doubled.
+    The first two bytes of `salt` give the key derivation method and how often its 1024 rounds are
+    doubled. Raises SourceRefusedError for an unknown method.
     """
     if len(salt) <= 2 or salt[0] != _PBKDF2_METHOD_BYTE or salt[1] > _PBKDF2_DOUBLINGS_MAX:
         raise SourceRefusedError(

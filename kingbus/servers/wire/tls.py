@@ -1,8 +1,8 @@
-"""Builds TLS contexts for connections to sources, from certificate files that may be replaced at
-any time.
+"""Builds the TLS contexts for connections to source servers, and reloads them when the certificate
+files change.
 
-The log stores only the file names, so every member has its own files. The files are also checked
-between connections, so that problems are known before the next failover.
+The Raft log stores only the file names, so every node needs its own copy of the files. The files
+are also checked while unused, so that problems are known before a node has to connect.
 """
 
 import ssl
@@ -37,8 +37,8 @@ class _LoadedTlsFiles:
 
     @property
     def certificate_state(self) -> CertificateState:
-        """The state of the client certificate, or of the CA file if there is no client
-        certificate.
+        """The file name and expiry date of the client certificate, for status output. Without a
+        client certificate, the CA file is reported instead.
         """
         if self.client_certificate is not None:
             return CertificateState(
@@ -74,8 +74,8 @@ class SourceTlsContextCache:
         self._lock = threading.Lock()
 
     def context(self, tls: TlsOptions) -> ssl.SSLContext:
-        """Return the TLS context for a connection. Raises ReplicationImpossibleError if its files
-        were never usable.
+        """Return the cached TLS context for connecting to a source with the options `tls`. Raises
+        ReplicationImpossibleError if the certificate files have never been loaded successfully.
         """
         if not (tls.ca or tls.cert):
             return create_bare_tls_context(tls)
@@ -112,7 +112,9 @@ class SourceTlsContextCache:
                 self._problems.pop(key, None)
 
     def states(self) -> list[CertificateState]:
-        """List the states of the client certificates, and of all files that have problems."""
+        """List, for status output, the expiry dates of the client certificates used towards
+        sources, and the errors of certificate files that cannot be loaded.
+        """
         with self._lock:
             found = [
                 replace(

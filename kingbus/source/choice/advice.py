@@ -1,8 +1,8 @@
-"""Checks a server's settings for `kingbus source check`, and gives the value, problem and remedy of
-each.
+"""Checks a database server's settings for `kingbus source check`, and gives the value, problem and
+remedy of each. This module does no I/O.
 
-This module does no I/O. The errors that keep the relay from pulling come from `decision`. The other
-checks cover what an operator should know before storing a source.
+Settings that make replication impossible are determined by the module `decision`. The other checks
+produce warnings that an operator should see before configuring the source.
 """
 
 from collections.abc import Iterator, Mapping
@@ -35,18 +35,23 @@ from kingbus.source.choice.decision import (
 from kingbus.texts import without_backticks
 
 RETENTION_SECONDS_MIN: Final = 86400.0
-"""The shortest binlog retention that is advised, so that an outage overnight leaves no gap."""
+"""The shortest binlog retention on the source that causes no warning. With less, the source could
+purge files that the relay still needs after an overnight outage.
+"""
 
 _RELAY_SERVER_ID_RANGE: Final = range(1 << 30, 1 << 31)
-"""The range from which relays choose their own server ids."""
+"""The range from which a kingbus relay picks its `server_id`. A replica with an id in this range is
+assumed to be a relay.
+"""
 
 VERDICT_OK: Final = "ok"
 VERDICT_WARNING: Final = "warning"
 VERDICT_ERROR: Final = "error"
 VERDICT_UNKNOWN: Final = "unknown"
-"""The verdict on a setting that the user lacks the privilege to see.
+"""The result of a setting's check if the MySQL user lacks the privilege to read that setting.
 
-This is not a warning, since such a setting is seldom wrong and the relay works without seeing it.
+This is not a warning, because such settings are seldom wrong and the relay works without reading
+them.
 """
 
 _RETENTION_HINT_SECONDS: Final = 7 * 86400
@@ -61,8 +66,8 @@ _RDS_SET_RETENTION_SQL: Final = "CALL mysql.rds_set_configuration('binlog retent
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettingCheckResult:
-    """The result of checking one server setting. If the value is right, `problem` is empty and
-    `hint` is only advice.
+    """The result of checking one source setting for `kingbus source check`. If the value is
+    acceptable, `problem` is empty and any `hint` is only a recommendation.
     """
 
     name: str
@@ -254,10 +259,10 @@ def _check_group(info: SourceInfo, survey: SourceSurvey) -> Iterator[SettingChec
 def _check_log_replica_updates(
     info: SourceInfo, survey: SourceSurvey
 ) -> Iterator[SettingCheckResult]:
-    """Check that the server logs the transactions that it applies as a replica.
+    """Check that `log_replica_updates` is ON if the server is itself a replica.
 
-    A MariaDB server needs that even if it does not replicate yet, because it cannot be promoted
-    otherwise, and the restart that changes the setting must not wait for the incident.
+    MariaDB gets the warning even if it is not a replica yet. It may become one after a failover and
+    could then not be promoted again, and changing the setting needs a restart.
     """
     name = next((each for each in LOG_REPLICA_UPDATES_NAMES if each in survey.variables), "")
     if not name:
@@ -293,7 +298,9 @@ _RECOMMENDED_BINLOG_VALUES: Final = {
 
 
 def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[SettingCheckResult]:
-    """Check the settings that decide what the binary log contains."""
+    """Check the source's `binlog_format`, `binlog_row_image`, `binlog_checksum`,
+    `binlog_row_metadata` and binlog filters, and yield a result for each.
+    """
     for name, (right, problem) in _RECOMMENDED_BINLOG_VALUES.items():
         yield from _check_variable(info, survey, name, right, problem)
     yield from _check_binlog_row_metadata(info, survey)
@@ -321,8 +328,8 @@ def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[S
 def _check_binlog_row_metadata(
     info: SourceInfo, survey: SourceSurvey
 ) -> Iterator[SettingCheckResult]:
-    """Advise logging column names with binlog_row_metadata=FULL. This is not a warning, since most
-    undos work without the names.
+    """Check `binlog_row_metadata`, and recommend FULL so that `kingbus undo` can match columns by
+    name. Another value causes no warning, because undoing a change usually works without the names.
     """
     name = "binlog_row_metadata"
     value = survey.variables.get(name, "").upper()
@@ -404,8 +411,8 @@ def _check_durability_settings(
 def _check_semi_sync_settings(
     info: SourceInfo, survey: SourceSurvey, own_id: int
 ) -> SettingCheckResult:
-    """Check whether the server's semi-sync settings would make its confirmed commits safe in a
-    relay with `--semi-sync`.
+    """Check whether the server's semi-sync settings guarantee that every completed commit has
+    reached the relay, assuming that the relay acknowledges transactions (`--semi-sync`).
     """
     name, semi_sync = "semi_sync", survey.semi_sync
     if semi_sync is None or not semi_sync.is_enabled:
@@ -419,8 +426,9 @@ def _check_semi_sync_settings(
         each == own_id or each in _RELAY_SERVER_ID_RANGE for each in survey.replicas or {}
     ]
     has_relay = any(are_relays)
-    # Warn if a semi-sync replica other than the relay may be attached, because the source does not
-    # say which of its replicas acknowledge.
+    # Prepare a warning against repointing the source's replicas to the relay too early, if any
+    # replica other than the relay may be the one that sends semi-sync acknowledgements. The source
+    # does not say which replicas do.
     moving = BEFORE_MOVING_REPLICA_ADVICE if semi_sync.clients and are_relays != [True] else ""
 
     def warning(value: str, problem: str, hint: str) -> SettingCheckResult:

@@ -1,8 +1,8 @@
-"""Examines servers on an operator's request: whether the relay can pull from each, and how each
-compares with the relay's log.
+"""Examines database servers for operator commands such as `kingbus source candidates`: whether the
+relay can replicate from each server, and which transactions each server lacks.
 
-Each request has a time limit. The module `decision` decides, and this module converts its answers
-for the admin API.
+Each request has a time limit. The module `decision` makes the decision, and this module converts
+the result for the admin API.
 """
 
 import contextlib
@@ -49,8 +49,8 @@ CANDIDATE_QUERY_SECONDS_MAX: Final = 8.0
 candidates`.
 """
 SLOW_LOGIN_SECONDS_MAX: Final = 15.0
-"""The longest login timeout for an operator's request, however high `connect-timeout` is set. A
-node that forwards the request waits only 20 s for the leader.
+"""The longest that an admin API request waits for a login at a database server, however high
+`connect-timeout` is set. A node that forwards the request to the Raft leader waits only 20 s.
 """
 COMPARE_SECONDS_MAX: Final = 3.0
 """The timeout for comparing a server's transactions with the relay's during an operator's request.
@@ -59,10 +59,12 @@ The comparison is repeated when replication starts. That one waits longer, in ca
 first read a large binlog file.
 """
 LAG_LOOKUP_SECONDS_MAX: Final = 1.5
-"""The timeout for finding the time of the first transaction that a candidate lacks."""
+"""The timeout for computing how many seconds the failover candidates lag, which requires finding
+their first missing transactions in the relay's binlog.
+"""
 BINLOG_SIZE_QUERY_SECONDS_MAX: Final = 3.0
-"""The timeout for reading `max_binlog_size`. It is short because an operator is waiting, and the
-value only affects a warning.
+"""The timeout for reading the source's `max_binlog_size` during an operator's command. It is short,
+because the value is only needed for a warning.
 """
 _LAG_LOOKUP_UUIDS_MAX: Final = 8
 
@@ -91,15 +93,16 @@ class SourceCheckError(KingbusError):
 
 
 def login_timeout_seconds(config: SourceConfig, usual: float) -> float:
-    """Return the timeout for one login on an operator's request: `usual`, or longer if
-    `connect-timeout` is set higher.
+    """Return the timeout for logging in at a database server during an operator's command: `usual`
+    seconds, or the configured `connect-timeout` (capped at `SLOW_LOGIN_SECONDS_MAX`) if that is
+    longer.
     """
     return max(usual, min(config.connect_timeout, SLOW_LOGIN_SECONDS_MAX))
 
 
 def slow_login_hint(seconds: float) -> str:
-    """Return the advice for a login that got no answer within `seconds`, the result of
-    `login_timeout_seconds`.
+    """Return advice for the operator after a login at a database server has timed out after
+    `seconds`: raise `connect-timeout`, or check DNS if the timeout is already at its maximum.
     """
     if seconds >= SLOW_LOGIN_SECONDS_MAX:
         return (
@@ -113,7 +116,9 @@ def slow_login_hint(seconds: float) -> str:
 
 
 def examination_to_assessment(examined: ServerExamination) -> PromotionAssessment:
-    """Convert the decision about a failover candidate to a row of `kingbus source candidates`."""
+    """Convert the result of examining a database server as a possible new source into a row of
+    `kingbus source candidates`, with its verdict and its missing and extra GTIDs.
+    """
     known, report, decision = examined.relay_source_state, examined.report, examined.decision
     if isinstance(report.failure, PasswordWithheldError):
         return PromotionAssessment(
@@ -163,8 +168,9 @@ def examination_to_assessment(examined: ServerExamination) -> PromotionAssessmen
 
 
 def assess_unverified_address(address: str) -> PromotionAssessment:
-    """Return an "unchecked" result for an address that only a replica has registered. Such an
-    address could belong to anybody.
+    """Return the row of `kingbus source candidates` for an address that is known only because a
+    replica reported it. The row says "unchecked": kingbus does not send the password to an address
+    that could belong to anybody.
     """
     return PromotionAssessment(
         address=address,
@@ -177,8 +183,8 @@ def assess_unverified_address(address: str) -> PromotionAssessment:
 
 
 def add_command_hint(found: PromotionAssessment, channel: str) -> PromotionAssessment:
-    """Add the channel to the commands in a candidate's hint. An unchecked candidate gets the
-    command that checks it as its hint.
+    """Return a failover candidate's assessment with `--channel` added to the kingbus commands in
+    its hint. If the candidate has not been checked, the hint becomes the command that checks it.
     """
     if found.verdict != "unchecked":
         return replace(found, hint=add_channel_option(found.hint, channel))
@@ -235,17 +241,16 @@ class SourceCandidateChecker:
         return examined
 
     async def check_source(self, config: SourceConfig, password: str) -> SourceInfo:
-        """Check the server that the receiver would pull from with this configuration, and return
-        its description.
+        """Check within 10 s that the relay can replicate from one of the addresses in `config`, and
+        return that server's details.
 
-        This takes at most 10 s. If no server is usable, raises SourceCheckError with the chosen
-        server's error. If a server has regained all transactions that it is recorded to have lost,
-        that record is cleared.
+        If no server is usable, raises SourceCheckError with the first server's error. If the server
+        was recorded as having lost transactions and has them all again, that record is cleared.
 
-        A stored source that has not answered in time is accepted unchecked, because the receiver
-        waits longer; the source may just be slow to look up the client's name in DNS. The current
-        semi-sync source is also accepted while it is out of connections, because only the receiver
-        can end that state.
+        An already configured source that does not answer in time is accepted unchecked, because
+        replication waits longer and the cause may be slow DNS. The current semi-sync source is also
+        accepted while it has no free connection, because only the relay's acknowledgements can
+        release its waiting commits.
         """
         chosen, first = self._records.choice(config).address, None
         context = SourceDecisionContext(health="lost", is_operator=True)
@@ -288,10 +293,12 @@ class SourceCandidateChecker:
     async def query_server_info(
         self, config: SourceConfig, password: str, address: str = ""
     ) -> SourceInfo:
-        """Query the server at `address`, by default the source, without comparing GTID sets.
+        """Log in at `address` (by default the current source), check that its settings allow
+        replication, and return its details. GTID sets are not compared.
 
-        The address must be stored, or one that an operator has tried to make the source. This takes
-        at most 10 s, or 15 s for a slow source. Raises SourceCheckError.
+        The server is trusted with the password, so the address must be configured, or named by an
+        operator as a source. This takes at most 10 s, or 15 s for a slow source. Raises
+        SourceCheckError.
         """
         address = address or self._records.choice(config).address
         login = SourceLoginParameters(
@@ -324,8 +331,9 @@ class SourceCandidateChecker:
     async def rank_failover_candidates(
         self, logins: Sequence[SourceLoginParameters], context: SourceDecisionContext
     ) -> list[PromotionAssessment]:
-        """Judge a failover to each server in `logins`, and return the results with the best first.
-        A server with several addresses appears once.
+        """Check in parallel whether each server in `logins` could become the relay's source, and
+        return the assessments with the best candidate first. A server with several addresses
+        appears once.
         """
         found: dict[str, PromotionAssessment] = {}
 

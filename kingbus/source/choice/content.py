@@ -30,15 +30,17 @@ from kingbus.rows.layout import (
 
 GTID_EVENTS: Final = frozenset({EventType.GTID, EventType.GTID_TAGGED, EventType.GTID_MARIADB})
 COMPARED_BYTES_MAX: Final = 64 << 10
-"""The most bytes of a transaction that are compared."""
+"""When two transactions with the same GTID are compared, only this many bytes at their beginning
+are examined.
+"""
 
 _FINGERPRINT_BYTES: Final = 1024
 _STATEMENT, _UNREADABLE = "statement", "unreadable"
 _INCOMPARABLE_ROW_EVENTS: Final = frozenset(
     {PARTIAL_UPDATE_EVENT_TYPE, *COMPRESSED_ROW_EVENT_TYPES}
 )
-"""The row event types whose bytes depend on the server's settings. For these, only the table is
-compared.
+"""The row event types (partial JSON updates and compressed rows) whose bytes can differ between a
+source and its replica for the same change. For these events only the table name is compared.
 """
 _UNPARSED_EVENTS: Final = frozenset(
     {EventType.TRANSACTION_PAYLOAD, EventType.QUERY_COMPRESSED, EventType.EXECUTE_LOAD_QUERY}
@@ -55,11 +57,16 @@ _MAINTENANCE_KEYWORDS: Final = (b"flush", b"analyze", b"optimize")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionChange:
-    """One part of a transaction: a statement, or consecutive rows of one kind in one table."""
+    """One change within a transaction: an SQL statement, or consecutive row events of one kind
+    (such as inserts) for one table. Changes are compared to check whether two servers have the same
+    transaction.
+    """
 
     kind: str
     time: int
-    """When the statement began at the server that ran it first."""
+    """The Unix time at which the statement began on the server that originally ran it. Replicas log
+    the same value.
+    """
     table: bytes = b""
     row_format: bytes = b""
     """The server's release series, column types and column bitmaps, which together determine how
@@ -70,7 +77,9 @@ class TransactionChange:
 
     @property
     def is_housekeeping(self) -> bool:
-        """Whether the change touches no application table, like a FLUSH or a heartbeat."""
+        """Whether the change leaves application data alone: FLUSH, ANALYZE or OPTIMIZE, or rows in
+        the `mysql` schema or in a heartbeat table.
+        """
         if self.kind == _STATEMENT:
             return self.data.startswith(_MAINTENANCE_KEYWORDS)
         return self.table.startswith(b"mysql.") or b"heartbeat" in self.table.partition(b".")[2]
@@ -78,7 +87,9 @@ class TransactionChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransactionSample:
-    """The comparable beginning of a transaction, read from the relay's log or from a server."""
+    """The GTID event and first changes of a transaction, used to check whether the relay and a
+    server have the same transaction under one GTID.
+    """
 
     event: bytes
     """The transaction's GTID event, without the checksum."""
@@ -117,8 +128,8 @@ class TransactionSample:
 
     @property
     def is_housekeeping(self) -> bool:
-        """Whether the whole transaction touches no application table, like a FLUSH or a
-        heartbeat.
+        """Whether the transaction was read completely and leaves application data alone, like a
+        FLUSH or an update of a heartbeat table.
         """
         return self.is_complete and all(each.is_housekeeping for each in self.changes)
 
@@ -127,15 +138,17 @@ class TransactionSample:
 
 
 class TransactionSampleBuilder:
-    """Builds a TransactionSample from the events of one transaction."""
+    """Collects a transaction's first binlog events into a `TransactionSample`, a summary that can
+    be compared between servers.
+    """
 
     def __init__(self, gtid_event: bytes, *, server_version: str) -> None:
-        """Start with the transaction's GTID event. All events must come without checksums.
-        `server_version` is that of their binlog file.
+        """Start a sample of a transaction with its GTID event. All events must be passed without
+        checksums. `server_version` is the version of the server that wrote the binlog file.
         """
         self._event = gtid_event
-        # Remember the server's release series, because versions differ in the unused bits of a row
-        # image.
+        # Remember the server's release series (such as 8.0). Row bytes are compared only within one
+        # series, because versions differ in the unused bits of a row image.
         self._series = ".".join(map(str, parse_server_version(server_version).series)).encode()
         self._changes: list[TransactionChange] = []
         self._tables: dict[int, tuple[bytes, bytes]] = {}
@@ -237,8 +250,8 @@ def is_different_transaction(
         if _UNREADABLE in {ours.kind, theirs.kind}:
             return False
         if (ours.kind == _STATEMENT) != (theirs.kind == _STATEMENT):
-            # Stop comparing, because a replica may log as rows what the source logged as a
-            # statement.
+            # One server logged this change as a statement and the other as rows. A replica may do
+            # that for the same transaction, so report no difference.
             return False
         if number == 0 and ours.time != theirs.time:
             return True
@@ -248,8 +261,8 @@ def is_different_transaction(
             ours.data, theirs.data, is_whole=is_whole
         ):
             return True
-    # After CREATE TABLE ... SELECT, one server may log rows and the other none, so the counts may
-    # differ.
+    # A different number of changes proves a difference only if both transactions consist of row
+    # events. For CREATE TABLE ... SELECT, one server may log rows and the other none.
     has_statement = any(each.kind == _STATEMENT for each in (*stored.changes, *found.changes))
     return is_whole and not has_statement and len(stored.changes) != len(found.changes)
 
@@ -259,8 +272,8 @@ def _do_row_bytes_differ(one: bytes, other: bytes, *, is_whole: bool) -> bool:
 
 
 def compute_fingerprint(sample: TransactionSample) -> Fingerprint:
-    """Reduce a transaction to the hashes and times that `matches_fingerprint` needs. The result
-    holds none of the user's data.
+    """Reduce a transaction to its GTID event, a timestamp and hashes, by which
+    `matches_fingerprint` can recognize the transaction later. The result holds no row data.
     """
     if not sample.changes:
         return Fingerprint(event=sample.event)
@@ -273,7 +286,9 @@ def compute_fingerprint(sample: TransactionSample) -> Fingerprint:
 
 
 def matches_fingerprint(found: TransactionSample, known: Fingerprint) -> bool:
-    """Return whether a server's transaction demonstrably matches the fingerprint `known`."""
+    """Return whether the transaction `found`, read from a server, is the same transaction as the
+    one from which the fingerprint `known` was computed. Return False if that cannot be shown.
+    """
     if (
         committed := TransactionSample(event=known.event).original_commit_microseconds
     ) and found.original_commit_microseconds:

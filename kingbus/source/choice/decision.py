@@ -1,12 +1,10 @@
-"""Decides whether the relay pulls from a server: continue, change, wait or stop. This module does
-no I/O.
+"""Decides whether the relay may replicate from a database server: continue, switch to it, wait or
+stop. This module does no I/O.
 
-`decide_source_action` takes the relay's stored state (`RelaySourceState`), the server's own report
-(`ServerReport`) and the reason for asking (`SourceDecisionContext`). The first rule of
-`SOURCE_DECISION_RULES` that applies gives the answer. The receiver, the monitor, and the commands
-`source check`, `start`, `candidates` and `failover` all use this module, and `status` and `doctor`
-show the answers. The table in docs/reference/source-decision.md is generated from
-`DECISION_TABLE_ROWS`.
+`decide_source_action` takes the relay's stored state, the server's reported state and the reason
+for asking. The first matching rule in `SOURCE_DECISION_RULES` gives the answer. Replication, source
+monitoring and the commands `source check`, `start`, `candidates` and `failover` all use this
+module. The table in docs/reference/source-decision.md is generated from `DECISION_TABLE_ROWS`.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -57,11 +55,11 @@ to it, `wait` for a condition that may clear by itself, or `stop` until an opera
 """
 
 SourceHealth: TypeAlias = Literal["working", "doubtful", "demoted", "lost"]
-"""The health of the chosen source.
+"""The health of the relay's current source server.
 
-`doubtful`: the last attempt failed, the source has been silent for seconds, or it has merely become
-read-only. `demoted`: the source now replicates, although it used to take writes. `lost`: the source
-has not answered for a long time.
+`doubtful`: the last connection attempt failed, the source has been silent for seconds, or it has
+become read-only. `demoted`: the source used to take writes, but is now a replica. `lost`: the
+source has not answered for a long time.
 """
 
 DIVERGENCE_PROBLEM_CODES: Final = {
@@ -101,29 +99,31 @@ class RelaySourceState:
     config: SourceConfig
     choice: SourceChoice
     source: ReceiverSession | None = None
-    """The record of the relay's last replication session with a source, or None if there has been
-    none.
+    """The stored details, such as the source's UUID, of the relay's most recent replication
+    connection, or None if the relay has never replicated.
     """
     executed: GtidSet = field(default_factory=GtidSet)
     required_gtids: GtidSet = field(default_factory=GtidSet)
-    """The GTIDs that a source must have: `executed` without the transactions that an operator gave
-    up.
+    """The GTIDs that a server must have to become the relay's source: all that the relay has
+    received, except those whose loss an operator has accepted.
     """
     position: MariadbGtidPosition | None = None
-    """For MariaDB, the last GTID of each domain of `required_gtids` in log order. None means the
-    highest numbers.
+    """For MariaDB, the most recently logged GTID of each replication domain in `required_gtids`.
+    None means that the highest sequence number of each domain is used.
     """
     accepted_errant_gtids: GtidSet = field(default_factory=GtidSet)
     gtids_before_newest_file: GtidSet = field(default_factory=GtidSet)
-    """The GTIDs that a MariaDB source had before its newest file, including those of servers that
-    wrote before the relay began.
+    """The GTIDs that a MariaDB source had logged before its newest binlog file, including GTIDs
+    from before the relay began to replicate.
     """
     purged: GtidSet = field(default_factory=GtidSet)
-    """The GTIDs for which the relay has no binlog files, including those that it will drop because
-    an operator has accepted a gap.
+    """The GTIDs for which the relay has no binlog events, including transactions that it will never
+    receive because an operator has accepted their loss.
     """
     live_domains: frozenset[int] = frozenset()
-    """The MariaDB domains that the last source has not deleted."""
+    """The MariaDB replication domain ids that the relay's most recent source has not removed with
+    DELETE_DOMAIN_ID.
+    """
     is_empty: bool = True
     flavor: str = ""
     """Whether the relay's binlog files come from MySQL or MariaDB. The value is "" until the relay
@@ -134,16 +134,16 @@ class RelaySourceState:
     relay_server_uuid: str = ""
 
     def find_recorded_divergence(self, server_uuid: str) -> HistoryDiffers | None:
-        """Return the recorded difference between a server's history and the relay's, if there is
-        one.
+        """Return the stored record that the server with this UUID has transactions that conflict
+        with the relay's, or None if there is no such record.
         """
         return self.differing.get(server_uuid.lower())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryComparison:
-    """The result of comparing a server's transactions with the relay's. If no field is set, there
-    was nothing to compare.
+    """The result of comparing the content of a database server's transactions with the relay's
+    copies under the same GTIDs. If no field is set, there was nothing to compare.
     """
 
     matching_gtid: tuple[bytes, str, int] | None = None
@@ -151,15 +151,21 @@ class HistoryComparison:
     conflicting_gtids: GtidSet = field(default_factory=GtidSet)
     """The GTIDs under which the server has different transactions than the relay."""
     is_emptied: bool = False
-    """Whether the server's transactions under the `conflicting_gtids` GTIDs are empty."""
+    """Whether the server has empty transactions under the GTIDs in `conflicting_gtids`, as after
+    skipping them, instead of the relay's content.
+    """
     errant: GtidSet = field(default_factory=GtidSet)
-    """Transactions that the relay lacks, and that the server has before the relay's last one."""
+    """The GTIDs of errant transactions: the relay lacks them, although the server logged them
+    before the last transaction that the relay has.
+    """
     abandoned: str = ""
     """The GTID of a transaction that a source lost and then reused for another transaction, if this
     server still has the old, lost transaction. Otherwise empty.
     """
     refusal: str = ""
-    """Why the server did not send a transaction that it has."""
+    """The error with which the server refused to send a transaction that the relay requested for
+    comparison, or "" if there was no error.
+    """
     has_recovery_skipped_gtids: bool = False
     """Whether the server now has the transactions that a point-in-time recovery of this server
     skipped. If so, the server has been restored again since that recovery.
@@ -176,13 +182,15 @@ class HistoryComparison:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerReport:
-    """What the server at an address reported on one connection, or why querying it failed."""
+    """The state that the relay has read from a database server that is or could become its source,
+    or the error that prevented reading that state.
+    """
 
     address: str
     info: SourceInfo | None = None
     failure: KingbusError | None = None
-    """The error that kept the server from being queried, or that shows why the relay's
-    configuration cannot work with this server.
+    """The error that prevented querying the server, or that shows why the relay's configuration
+    cannot work with this server. None if the query succeeded.
     """
     replicates_from_relay: bool = False
     """Whether the server replicates from this relay."""
@@ -191,16 +199,24 @@ class ServerReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OldSourceReport:
-    """The state of the current source, which a change to another server would replace."""
+    """The state of the relay's current source server, used when deciding whether switching to
+    another server would leave transactions behind.
+    """
 
     address: str
     info: SourceInfo | None = None
-    """The old source's description of itself. None if it was not queried or did not answer."""
+    """The identity, settings and GTID sets of the source that is being replaced. None if that
+    server was not queried or did not answer.
+    """
     is_attached: bool = False
     unknown_state_reason: str = ""
-    """Why the old source may have more transactions than `info` shows, although it is not lost."""
+    """Why the source that is being replaced may have more transactions than `info` shows, although
+    that server is not considered dead. Empty if there is no such doubt.
+    """
     is_written_to: bool = False
-    """Whether the old source has committed anything since the change was requested."""
+    """Whether the source that is being replaced has committed any transaction since the switch to
+    another source was requested.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -217,16 +233,16 @@ class SourceDecisionContext:
     operator's command can clear the record that a server has diverged from the relay.
     """
     resumes_in_last_file: bool = False
-    """Whether replication will resume in the relay's last binlog file. The dump then compares the
-    last transaction itself, so no separate comparison is needed.
+    """Whether replication will resume in the relay's last binlog file. The source then sends the
+    relay's last transaction again, and that copy is compared, so no separate comparison is needed.
     """
     has_preferred_group_role: bool = False
-    """Whether the server is expected to have the role that the relay follows in the source's
-    replication group.
+    """Whether the server is expected to have the Group Replication role (primary or secondary) from
+    which the relay is configured to replicate.
     """
     is_stalled: bool = False
-    """Whether the relay has received nothing since this server was last seen to have more
-    transactions.
+    """Whether the relay has received nothing since a poll showed that this server has transactions
+    which the relay lacks.
     """
     gtids_written_while_watched: GtidSet = field(default_factory=GtidSet)
     """The transactions that the server itself has committed since the relay began to poll it. Those
@@ -234,14 +250,16 @@ class SourceDecisionContext:
     """
     former: OldSourceReport | None = None
     others: tuple[SourceInfo, ...] = ()
-    """The other servers that could become the source, as they describe themselves."""
+    """The identity, settings and GTID sets of the other servers that could become the relay's
+    source.
+    """
     accepts_unverified_history: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceDecision:
-    """Whether the relay pulls from a server. `text` gives the reason, and `advice` the remedy, with
-    commands in backticks.
+    """The decision whether the relay may replicate from a database server. `text` gives the reason,
+    and `advice` the remedy, with commands in backticks.
     """
 
     action: SourceDecisionAction
@@ -249,8 +267,8 @@ class SourceDecision:
     text: str = ""
     advice: str = ""
     cause: str = ""
-    """Why the server is not part of its replication group, without the server's address. This is
-    set only for the code `cut-off`.
+    """Why the server is disconnected from its Group Replication group or Galera cluster, as a text
+    without the server's address. This is set only if `code` is `cut-off`.
     """
     differs: HistoryDiffers | None = None
     """The divergence between the server's history and the relay's that the caller must record in
@@ -263,7 +281,9 @@ class SourceDecision:
 
     @property
     def hint(self) -> str:
-        """The text of `advice` without backticks, for use in an error message."""
+        """The advice for the operator as plain text, without the backticks around commands, for use
+        in an error message.
+        """
         return without_backticks(self.advice)
 
     def format_text_with_address(self, address: str) -> str:
@@ -285,7 +305,9 @@ class SourceDecision:
 
 
 class RuleResult(NamedTuple):
-    """The explanation and advice that a decision rule returns when it applies to a server."""
+    """The explanation and advice that a rule returns when it decides whether the relay may
+    replicate from a server.
+    """
 
     text: str = ""
     advice: str = ""
@@ -294,8 +316,8 @@ class RuleResult(NamedTuple):
 
 
 class DecisionTableRow(NamedTuple):
-    """One possible decision about a server. `meaning` completes the sentence "The server ..." in
-    the manual.
+    """One row of the manual's table of reasons why the relay does or does not replicate from a
+    server. `meaning` completes the sentence "The server ...".
     """
 
     code: SourceDecisionCode
@@ -304,8 +326,8 @@ class DecisionTableRow(NamedTuple):
 
 
 class SourceDecisionRule(NamedTuple):
-    """One possible decision about a server, with the function `check` that returns a `RuleResult`
-    if the decision applies.
+    """One rule for deciding whether the relay may replicate from a server. If `check` returns a
+    `RuleResult`, the rule's `code` and `action` are the decision.
     """
 
     code: SourceDecisionCode
@@ -328,8 +350,8 @@ _REFUSED_DECISION_ROW: Final = DecisionTableRow(
 def decide_source_action(
     known: RelaySourceState, report: ServerReport, context: SourceDecisionContext
 ) -> SourceDecision:
-    """Decide whether the relay pulls from the reported server. For a change of source, the
-    decision's code is the reason that gets stored.
+    """Decide whether the relay may replicate from the server described by `report`, by applying the
+    first matching rule. If the decision switches the source, its code is stored as the reason.
     """
     failure = report.failure
     if failure is not None:
@@ -357,7 +379,9 @@ def decide_source_action(
 
 
 def list_blocking_settings(known: RelaySourceState, info: SourceInfo) -> Iterator[tuple[str, str]]:
-    """Yield the name of each server setting that keeps the relay from pulling, with the reason."""
+    """Yield `(setting name, reason)` for each setting of the server that makes replication to the
+    relay impossible, such as `log_bin` being off.
+    """
     flavor, own_uuid = configured_source_flavor(known.config), known.relay_server_uuid
     if known.flavor and known.config.flavor in {"", known.flavor}:
         if known.flavor != info.flavor:
@@ -396,11 +420,11 @@ def awaits_promotion(choice: SourceChoice) -> bool:
 
 
 def wants_replica_as_source(known: RelaySourceState) -> bool:
-    """Return whether the operator intends the source to be a replica, so that another replica would
-    serve as well.
+    """Return whether the relay is meant to replicate from a replica rather than from the primary,
+    so that another replica could serve as the source too.
 
-    This is assumed as long as no server has answered. It is never so with semi-sync, which needs
-    the primary.
+    This is assumed until some server has answered. It is never so with semi-sync, which needs the
+    primary.
     """
     choice = known.choice
     if known.config.semi_sync or choice.reason == REASON_FAILOVER:
@@ -440,7 +464,9 @@ def find_possibly_errant_gtids(known: RelaySourceState, info: SourceInfo) -> Gti
 
 
 class _ServerCase:
-    """One server under examination, with the derived conditions that the decision rules test."""
+    """A database server that is being considered as the relay's source, with cached properties,
+    such as its missing GTIDs, that the acceptance rules test.
+    """
 
     def __init__(
         self,
@@ -473,7 +499,9 @@ class _ServerCase:
 
     @cached_property
     def needed(self) -> GtidSet:
-        """The GTIDs that the server must have to be the source."""
+        """The GTIDs that the server must have executed before the relay may replicate from it. The
+        set is empty if the relay replicates by file position.
+        """
         if self.by_position:
             return GtidSet()
         return (
@@ -532,10 +560,9 @@ class _ServerCase:
 
     @cached_property
     def shares_gtids_with_source(self) -> bool:
-        """Whether the server shares its GTIDs with the source.
-
-        This holds for a member of the same replication group or Galera cluster, and for the same
-        server at another address.
+        """Whether the examined server logs the same transactions under the same GTIDs as the
+        relay's current source, because it is in the same replication group or Galera cluster, or is
+        the same server at another address.
         """
         if self.uuid == self.choice.server_uuid:
             return True
@@ -547,8 +574,9 @@ class _ServerCase:
 
     @cached_property
     def is_equivalent_to_source(self) -> bool:
-        """Whether the server can replace the current source without a promotion: it shares the
-        source's GTIDs, or both are meant to be replicas.
+        """Whether the relay could switch to this server without any promotion: the server is in the
+        current source's replication group or is the same server, or the relay is meant to read from
+        a replica and this is another one.
         """
         if self.shares_gtids_with_source:
             return True
@@ -610,8 +638,8 @@ class _ServerCase:
 
     @cached_property
     def is_upstream_of_source(self) -> bool:
-        """Whether the server's commits reach the relay through a source that has become the
-        server's replica.
+        """Whether the relay's current source has become a read-only replica of the examined server,
+        so that this server's commits reach the relay indirectly.
         """
         former = self.context.former
         if former is None or former.info is None or not former.info.read_only:
@@ -620,8 +648,9 @@ class _ServerCase:
         return self.context.health == "demoted" and has_arrived
 
     def _may_become_source_again(self) -> bool:
-        """Return whether the server was never replaced as the source, or has demonstrably been
-        promoted again since.
+        """Return whether the relay may automatically switch to this server as far as its past is
+        concerned: either it is not a former source, or there is evidence that it has been promoted
+        again.
         """
         if self.retired is None:
             return True
@@ -639,8 +668,8 @@ class _ServerCase:
 
     @cached_property
     def unreplicated_own_gtids(self) -> GtidSet:
-        """The transactions that the server has written itself and that are not on their way to the
-        relay.
+        """The transactions that originated on the examined server and will never reach the relay,
+        because the relay's current source does not replicate them.
         """
         former = self.context.former
         if self.shares_gtids_with_source or not self.needs_claim or self.automatic_takeover_reason:
@@ -743,7 +772,8 @@ def _replicates_from_relay_result(case: _ServerCase) -> RuleResult:
 def _check_second_writable_primary(case: _ServerCase) -> RuleResult | None:
     if case.info.read_only or not case.unreplicated_own_gtids:
         return None
-    # If two primaries replicate from each other, only continued writes reveal the second writer.
+    # Check whether this server keeps committing its own transactions. If two primaries replicate
+    # from each other, that is the only sign that both accept writes.
     goes_on = bool(case.unreplicated_own_gtids.intersect(case.context.gtids_written_while_watched))
     if not (case.retired is not None or case.appears_promoted or goes_on):
         return None
@@ -984,8 +1014,9 @@ def _semi_sync_off_advice(case: _ServerCase) -> str:
 
 
 def can_do_without_gtids(info: SourceInfo, gtids: GtidSet) -> bool:
-    """Return whether the relay can give up `gtids`, because the server that lacks them will not
-    write other transactions under these GTIDs.
+    """Return whether the relay may use this server as its source although the server lacks `gtids`.
+    That is unsafe if the server could assign those GTIDs to new transactions: if they are its own,
+    or it is a Galera node.
     """
     return not (filter_gtids_of_server(info, gtids) or info.is_galera)
 
@@ -1036,7 +1067,8 @@ def _check_abandoned_transaction(case: _ServerCase) -> RuleResult | None:
 def _check_errant_transactions(case: _ServerCase) -> RuleResult | None:
     errant = case.proof.errant
     if case.context.is_failover and not case.appears_promoted and not case.shares_gtids_with_source:
-        # The candidate is not promoted yet, so any transaction that it wrote itself is errant.
+        # The failover target has not been promoted yet, so any transaction that it wrote itself and
+        # that the relay lacks is errant.
         errant = errant.union(
             select_gtids_written_by(case.uuid, find_possibly_errant_gtids(case.known, case.info))
         )
@@ -1300,13 +1332,15 @@ SOURCE_DECISION_RULES: Final = (
         SourceDecisionCode.SOURCE, "continue", _accept_current_source, "is the source"
     ),
 )
-"""The decision rules for a server that has answered, in the order in which they are tried."""
+"""The rules that decide whether the relay may replicate from a reachable server. They are tried in
+order, and the first match wins.
+"""
 
 DECISION_TABLE_ROWS: Final = (
     _UNREACHABLE_DECISION_ROW,
     _REFUSED_DECISION_ROW,
     *(DecisionTableRow(rule.code, rule.action, rule.meaning) for rule in SOURCE_DECISION_RULES),
 )
-"""Every possible decision about a server, in the order in which it is tried. The manual's decision
-table is generated from these rows.
+"""Every reason for which the relay does or does not replicate from a server, in order of
+precedence. The table in docs/reference/source-decision.md is generated from these rows.
 """

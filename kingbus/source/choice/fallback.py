@@ -1,5 +1,5 @@
-"""Opens the connections for one binlog dump, by a new login or, if that fails or hangs, from the
-spare connections.
+"""Gets a connection to the source for replication by logging in, or, if the login fails or hangs,
+by using a spare connection that was opened in advance.
 """
 
 from collections.abc import Awaitable, Callable
@@ -21,12 +21,17 @@ LOGIN_HEAD_START_SECONDS: Final = 0.2
 advance is tried in parallel.
 """
 PING_SECONDS_MAX: Final = 1.0
-"""How long to wait for a spare connection's pending ping after the login has failed."""
+"""After a login at the source has failed, how long to wait for a spare connection (opened in
+advance) that is still busy with its health check.
+"""
 MAX_CONNECTIONS_RETRY_SECONDS: Final = 3.0
-"""How long the login is repeated at a source that has no free connection."""
+"""For how many seconds the relay retries its login while the source answers "Too many
+connections".
+"""
 LOGIN_RETRY_PAUSE_SECONDS: Final = 0.02
-"""The pause between logins at a source that has no free connection. Every rejected client occupies
-the reserved connection for a moment, so the relay may need many attempts to get it.
+"""The pause between logins while the source answers "Too many connections". It is short, because
+rejected clients keep occupying the one extra slot for administrators, so the relay may need many
+attempts.
 """
 
 ConnectionWithInfo: TypeAlias = tuple[SourceConnection, SourceInfo]
@@ -57,7 +62,10 @@ class SpareConnectionFallback:
         """
 
     async def _log_in_when_free(self, head_start: trio.CancelScope) -> SourceConnection:
-        """Log in, and repeat that for a while if the source has no free connection."""
+        """Log in at the source, retrying for up to `MAX_CONNECTIONS_RETRY_SECONDS` on "Too many
+        connections". That error also cancels `head_start`, so that a spare connection is tried at
+        once.
+        """
         give_up_at = trio.current_time() + MAX_CONNECTIONS_RETRY_SECONDS
         while True:
             try:
@@ -70,8 +78,9 @@ class SpareConnectionFallback:
             await trio.sleep(LOGIN_RETRY_PAUSE_SECONDS)
 
     async def open(self) -> ConnectionWithInfo:
-        """Return the connection that answers first, new or spare. Raises the login's error if
-        neither answers.
+        """Race a new login at the source against a spare connection that was opened in advance, and
+        return the first connection that answers, with the server's details. Raises the login's
+        error if both fail.
         """
         opened: list[ConnectionWithInfo] = []
         failures: list[KingbusError] = []

@@ -1,9 +1,9 @@
-"""Judges whether a server could be promoted now, and ranks the servers that could. This module does
-no I/O.
+"""Decides whether a replica could be promoted to be the source now, and ranks the replicas that
+could. This module does no I/O.
 
-The listings, the status, promotions and guards all use this module. `decision` compares a server's
-history with the relay's. This module adds the server's recorded entry, and the state that only an
-operator's login can see.
+It combines three inputs: the comparison of the server's transactions with the relay's (from
+`decision`), the cluster's stored record of the server, and the settings read with the operator's
+MySQL account.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -85,8 +85,8 @@ class PromotionObstacle(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PromotionAssessment:
-    """Whether a server could be promoted, and why. `code` is a `PromotionObstacleKind`, or the code
-    of the relay's decision about the server.
+    """Whether a replica could be promoted to be the source, with the reason and a hint. `code` is a
+    `PromotionObstacleKind` or `SourceDecisionCode` value.
     """
 
     verdict: PromotionVerdict
@@ -159,8 +159,8 @@ def assess_promotion_fitness(
         ]
     if entry is not None and entry.role == ROLE_SOURCE:
         return replace(found, verdict="source")
-    # List a possible loss of rows last, because its cause, such as a replication filter, has to be
-    # removed first.
+    # Sort "may have lost rows" after the other reasons against promotion, because its cause, such
+    # as a replication filter, must be fixed first.
     obstacles.sort(key=lambda each: each.flaw in _DATA_UNCERTAINTY_FLAWS)
     is_refused = decision is not None and decision.verdict in {"unfit", "unreachable"}
     for flaw, reason, hint in obstacles:
@@ -198,13 +198,13 @@ def assess_promotion_fitness(
 
 
 def rank_for_failover(judgements: Iterable[PromotionAssessment]) -> list[PromotionAssessment]:
-    """Sort servers for a failover: the source first, then the best successor. Equal servers keep
-    their order.
+    """Sort servers for a failover: the current source first, then the best successor. Equal servers
+    keep their order.
 
-    Among ready candidates the highest priority wins. A priority never puts a lagging candidate
-    before a ready candidate, nor before a candidate that lags less, since writes wait until it has
-    caught up. Replication to an older release is not supported, so among equal priorities a newer
-    server comes later. Such a server gets a warning in any case.
+    Among replicas that have caught up, the highest configured priority wins. Priority never
+    outweighs lag, because writes wait until the new source has caught up. At equal priority a newer
+    server version comes later, because replication to an older version is unsupported; such a
+    server always gets a warning.
     """
     found = list(judgements)
     versions = {each.address: each.version for each in found}
@@ -233,8 +233,8 @@ def rank_for_failover(judgements: Iterable[PromotionAssessment]) -> list[Promoti
 
 
 def newer_version_warning(versions: Mapping[str, str], address: str, version: str) -> str:
-    """Return a warning if the server runs a later release than some of the servers in `versions`,
-    or else "".
+    """Return a warning if the promotion candidate at `address` runs a newer MySQL release than some
+    servers in `versions`, which might be unable to replicate from it. Otherwise return "".
     """
     if not (older := _list_older_version_servers(version, versions)):
         return ""
@@ -272,10 +272,10 @@ def named(filters: Mapping[str, str]) -> str:
 def list_recorded_obstacles(
     entry: DatabaseInstance, identity: str = ""
 ) -> Iterator[PromotionObstacle]:
-    """Yield the obstacles to a promotion that follow from the cluster's record of the server, such
-    as an unfinished copy.
+    """Yield the reasons against promoting a server that follow from the cluster's stored record
+    `entry`, such as an unfinished copy of its data.
 
-    `identity` is that of the server now at the recorded address, or "" if unknown.
+    `identity` is the UUID of the server that now answers at the recorded address, or "" if unknown.
     """
     address = entry.address
     adopt = (
@@ -321,8 +321,8 @@ def rebuild_command(entry: DatabaseInstance) -> str:
 
 
 def describe_possible_row_loss(entry: DatabaseInstance) -> PromotionObstacle:
-    """Build the obstacle for a server that is not promoted because it may have lost rows. The hint
-    lists the commands that clear this state.
+    """Build the reason why a replica that may have lost rows must not be promoted. Its hint lists
+    the commands to verify the rows, rebuild the server, or accept its data.
     """
     address = entry.address
     hint = (
@@ -356,7 +356,8 @@ def _list_server_setup_obstacles(facts: DatabaseServerFacts) -> Iterator[Promoti
         yield PromotionObstacle(
             PromotionObstacleKind.UNSUPPORTED, f"{address} is older than MySQL 5.7", by_hand
         )
-    # Check the longer list of privileges first, so that the GRANT in the hint covers everything.
+    # If the semi-sync plugin must be installed, check the promotion privileges together with those
+    # for INSTALL PLUGIN first, so that the suggested GRANT covers both.
     with_plugin = (
         [(PromotionObstacleKind.PLUGIN, PROMOTION_PRIVILEGES + INSTALL_PLUGIN)]
         if facts.semi_sync is None
@@ -372,10 +373,10 @@ def _list_server_setup_obstacles(facts: DatabaseServerFacts) -> Iterator[Promoti
 
 
 def log_updates_off_obstacle(facts: DatabaseServerFacts) -> PromotionObstacle:
-    """Build the obstacle for a server that does not write replicated transactions to its binary
-    log.
+    """Build the reason why a server with `log_replica_updates=OFF` cannot be promoted.
 
-    The relay receives only what a server logs, and on MariaDB it also knows only the logged GTIDs.
+    The relay receives only what a server writes to its binary log, and on MariaDB it also sees only
+    the logged GTIDs.
     """
     return PromotionObstacle(
         PromotionObstacleKind.UNLOGGED,

@@ -1,5 +1,5 @@
-"""Builds the record of a server whose history differs from the relay's, and the advice for the
-operator. This module does no I/O.
+"""Builds the Raft log record and the operator's advice for a database server whose transactions
+have diverged from those stored in the relay. This module does no I/O.
 """
 
 from enum import StrEnum
@@ -17,7 +17,9 @@ from kingbus.state.divergence import DIVERGENCE_REASON_CHARS_MAX
 from kingbus.texts import without_backticks
 
 HISTORY_DIFFERS_PROBLEM_CODE: Final = "history-differs"
-"""The problem code in `health.table` for a server whose history differs from the relay's."""
+"""The code under which `kingbus status` reports a database server that has lost or replaced
+transactions which the relay has stored.
+"""
 
 
 class DivergenceKind(StrEnum):
@@ -67,8 +69,8 @@ def get_divergence_kind(differs: HistoryDiffers) -> str:
 
 
 def describe_divergence_remedies(differs: HistoryDiffers) -> str:
-    """Return the operator's options for a server whose history differs, with the commands in
-    backticks.
+    """Return advice for the operator when a server has lost or replaced transactions that the relay
+    has stored, such as failing over to another server. Commands are in backticks.
     """
     if get_divergence_kind(differs) == DivergenceKind.WITHOUT_GTIDS:
         return (
@@ -100,7 +102,9 @@ def describe_divergence_remedies(differs: HistoryDiffers) -> str:
 
 
 def divergence_to_problem(differs: HistoryDiffers) -> Problem:
-    """Convert a recorded difference of histories to the problem that `kingbus status` shows."""
+    """Convert the stored record that a server's transactions have diverged from the relay's into a
+    problem for `kingbus status`, with advice.
+    """
     return Problem(
         code=HISTORY_DIFFERS_PROBLEM_CODE,
         subject=differs.source_address,
@@ -143,8 +147,8 @@ def differing(info: SourceInfo, kind: DivergenceKind, lost: GtidSet) -> HistoryD
 def build_lost_gtids_record(
     info: SourceInfo, lost: GtidSet, known: ReceiverSession | None
 ) -> HistoryDiffers:
-    """Build the log record which says that a server lacks the transactions `lost` and can never get
-    them.
+    """Build the Raft log record which says that a database server lacks the relay's transactions
+    `lost`, and can never get them by replication.
     """
     return differing(
         info, DivergenceKind.LOST if is_current_source(info, known) else DivergenceKind.PASSED, lost

@@ -1,9 +1,9 @@
-"""Queries the server at an address for what `decision` needs to know, until there is a decision.
+"""Logs in at a database server and collects what the module `decision` needs to decide whether the
+relay may replicate from it.
 
-Nothing is changed, so operators' commands may use this module too. An address does not identify a
-server: behind a load balancer, each connection may reach another. So a `SourceInfo` is valid only
-for the connection on which it was read, and a comparison only for the server with which it was
-made.
+Nothing is changed, so operator commands may use this module too. Behind a load balancer, each
+connection to one address may reach a different server. So a `SourceInfo` is valid only for the
+connection on which it was read, and a comparison of transactions only for the server that answered.
 """
 
 import math
@@ -65,15 +65,17 @@ from kingbus.state.identity import derive_server_identity
 
 LAGGING_SERVER_ATTEMPTS: Final = 3
 LAG_PAUSE_SECONDS: Final = 0.3
-"""The pause before a server that seems to lag is queried again. A source sends a transaction a
-moment before its gtid_executed shows it.
+"""The pause before re-reading the GTID set of a server that seems to lack some of the relay's
+transactions. A source sends a transaction a moment before its `gtid_executed` shows it.
 """
 EXTRA_PORT_TIMEOUT_SECONDS: Final = 1.0
-"""The timeout for a login at the source's `extra_port`, which a firewall may block. The ordinary
-port is tried afterwards.
+"""The timeout for a login at MariaDB's `extra_port`, which a firewall may block. The ordinary port
+is tried afterwards.
 """
 REACH_TRIES: Final = 24
-"""The most connections that are opened to reach the same server again through a load balancer."""
+"""The maximum number of connections that are opened to one address in order to reach a particular
+server, when a load balancer spreads connections over several servers.
+"""
 REPLICA_LIST_WAIT_SECONDS_MAX: Final = 1.0
 """How long to wait for the cluster's nodes to list their connected replicas. If they do not answer
 in time, the cached list is used.
@@ -92,7 +94,9 @@ class RelayIdentityProvider(Protocol):
 
 
 class SourceConnector(Protocol):
-    """Opens a connection and logs in; raises as `SourceConnection.open` does."""
+    """A callable that opens a connection to a database server and logs in, with the same errors as
+    `SourceConnection.open`.
+    """
 
     async def __call__(
         self,
@@ -110,8 +114,9 @@ class SourceConnector(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SourceLoginParameters:
-    """The address and credentials with which to log in at a server. `config` need not be stored.
-    Without `password`, the stored password is used.
+    """The address and credentials for logging in at a possible source server. `config` may be a
+    proposed configuration that is not stored yet. If `password` is None, the stored password is
+    used.
     """
 
     config: SourceConfig
@@ -120,21 +125,23 @@ class SourceLoginParameters:
     accepted_errant_gtids: GtidSet | None = None
     """Errant transactions that an operator accepts with this request."""
     is_trusted: bool = False
-    """Whether the server may be sent the password even if `config` does not list its address."""
+    """Whether the server may be sent the actual password, if it asks for it, even though its
+    address is not a configured source address.
+    """
     fallback: SpareConnectionFallback | None = None
-    """If set, this object opens the connections, and may use a spare connection instead of a new
-    login.
+    """If set, this object opens the connections to the server, and falls back to an already
+    logged-in spare connection if a new login fails or hangs.
     """
     is_for_dump: bool = False
-    """Whether the connection is for the dump, and so may occupy the connection that the source
-    reserves for administrators.
+    """Whether the connection will carry the binlog stream. Only such a connection may keep the one
+    extra slot that the source allows beyond `max_connections`.
     """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerExamination:
-    """A decision about a server, together with the stored state and the server's report on which it
-    was based.
+    """The decision whether the relay may replicate from a database server, with the two inputs on
+    which it was based: the relay's state and the server's state.
     """
 
     relay_source_state: RelaySourceState
@@ -143,8 +150,8 @@ class ServerExamination:
 
 
 def temporary_server_id() -> int:
-    """Return a random server id for a short-lived connection. A source would drop the dump and
-    registration of a replica with the same id.
+    """Return a random replica `server_id` for a short-lived connection to the source. Using the
+    relay's real id would make the source end the relay's running replication.
     """
     return secrets.randbits(31) | 1 << 31
 
@@ -154,12 +161,12 @@ async def _register_temporarily(connection: SourceConnection) -> None:
 
 
 async def _release_reserved_connection(connection: SourceConnection) -> int:
-    """Return the server's `extra_port`, or close the connection and raise SourceBusyError if it
-    exceeds the server's connection limit.
+    """If the source is over `max_connections`, close this connection and raise SourceBusyError.
+    Otherwise return the source's `extra_port` (MariaDB's way around its thread pool), or 0.
 
-    A server has only one reserved connection. While commits wait, the leader's dump or an operator
-    needs it. So every other login gives it back, as if the login had been refused. The `extra_port`
-    lets the dump bypass a thread pool.
+    A full server has only one extra slot, for administrators. That slot must stay free for an
+    operator, or for the relay's replication connection, whose semi-sync acknowledgements release
+    the waiting commits.
     """
     try:
         if await connection.exceeds_max_connections():
@@ -175,10 +182,11 @@ async def _release_reserved_connection(connection: SourceConnection) -> int:
 async def examine_until_server_ready(
     examine: Callable[[], Awaitable[ServerExamination]],
 ) -> ServerExamination:
-    """Repeat `examine` while the decision is to wait, since another server behind the same address
-    may be ready.
+    """Call `examine`, which logs in and decides whether the relay may replicate from the server,
+    and repeat while the decision is "wait".
 
-    The repetition ends when the same server answers a second time.
+    Behind a load balancer, the next login may reach another server that is ready. The repetition
+    ends when a server answers for the second time.
     """
     seen: set[tuple[str, str]] = set()
     while True:
@@ -196,9 +204,9 @@ async def examine_until_server_ready(
 
 
 class SourceExaminer:
-    """Connects to servers, and decides whether the relay may pull from them.
+    """Connects to database servers, and decides whether the relay may replicate from them.
 
-    `binlog_size` is the source's last known max_binlog_size in bytes, 0 if unknown.
+    `binlog_size` is the source's last known `max_binlog_size` in bytes, or 0 if unknown.
     """
 
     def __init__(
@@ -222,8 +230,8 @@ class SourceExaminer:
         """
         self.binlog_size = 0
         self.comparing = 0
-        """The number of transaction comparisons that are running in preparation for a binlog
-        dump.
+        """The number of running checks that compare a server's transactions with the relay's before
+        replication from that server starts.
         """
         self.down_since: float | None = None
         """The time, by trio's clock, since which the source's address has refused connections, or
@@ -237,7 +245,9 @@ class SourceExaminer:
         self._attached_now = attached_now
         self._connect = connect
         self._extra_ports: dict[str, int] = {}
-        """The source's port that bypasses its thread pool, as of this node's last login there."""
+        """Maps the source's address to MariaDB's `extra_port`, which bypasses the thread pool, as
+        read at this node's last login there.
+        """
 
     def remember_max_binlog_size(self, variables: Mapping[str, str]) -> None:
         """Remember max_binlog_size, if it is among the source's variables."""
@@ -260,8 +270,8 @@ class SourceExaminer:
         return state.executed.subtract(state.accepted_lost_gtids).subtract(giving_up)
 
     def _required_gtids_and_position(self) -> tuple[GtidSet, MariadbGtidPosition | None]:
-        """Return the GTIDs that a source must have and, for MariaDB, the corresponding GTID
-        position.
+        """Return the GTIDs that a server must have to become the relay's source and, for MariaDB,
+        the same requirement as a GTID position (None for MySQL).
         """
         state, needed = self._relay.state, self.required_gtids()
         if state.flavor != MARIADB:
@@ -274,10 +284,12 @@ class SourceExaminer:
         login: SourceLoginParameters,
         needs: tuple[GtidSet, MariadbGtidPosition | None] | None = None,
     ) -> RelaySourceState:
-        """Collect the relay's stored state for deciding whether to replicate from a server.
+        """Collect the relay's GTID sets and source configuration, for deciding whether to replicate
+        from a server.
 
-        `needs` should be taken before the server is queried. Otherwise even the source may seem to
-        lack transactions that arrived in between.
+        `needs` holds the GTIDs that the server must have, and should be captured before the server
+        is queried. Otherwise the server may seem to lack transactions that the relay received in
+        between.
         """
         needed, position = needs or self._required_gtids_and_position()
         state, config = self._relay.state, login.config
@@ -322,8 +334,8 @@ class SourceExaminer:
         return self._secret() is not None
 
     def has_stored_login(self, config: SourceConfig, password: str) -> bool:
-        """Return whether the user and password equal the stored ones, and the receiver has had a
-        session with a source.
+        """Return whether `config.user` and `password` equal the stored credentials for the source,
+        and the relay has replicated from a source before.
         """
         state = self._relay.state
         is_user = state.source_config is not None and state.source_config.user == config.user
@@ -376,8 +388,8 @@ class SourceExaminer:
         )
         connection = None
         if login.is_for_dump and (port := self._extra_ports.get(login.address)):
-            # Try the extra port first, because commits that wait for this dump may block every
-            # worker of the source's thread pool.
+            # Try MariaDB's `extra_port` first, because commits that wait for the relay's semi-sync
+            # acknowledgement may be blocking the whole thread pool on the normal port.
             with trio.move_on_after(EXTRA_PORT_TIMEOUT_SECONDS), suppress(ServerError):
                 connection = await log_in(port=port)
         try:
@@ -394,11 +406,11 @@ class SourceExaminer:
         return connection
 
     def _is_trusted_address(self, login: SourceLoginParameters) -> bool:
-        """Return whether the address is stored in the relay's state, and so may be sent the
-        password.
+        """Return whether the server at `login.address` may be sent the actual password, because it
+        is a configured source or a database server recorded in the cluster.
 
-        Members of the source's replication group count too, because the source names them and is
-        itself trusted with the password.
+        Members of the source's replication group are trusted too, because the trusted source has
+        named them.
         """
         config = login.config
         return (
@@ -432,7 +444,9 @@ class SourceExaminer:
     async def ask(
         self, login: SourceLoginParameters, connection: SourceConnection
     ) -> ConnectionWithInfo:
-        """Ask the server about itself. Closes the connection if that fails."""
+        """Query the server's identity, settings and GTID sets on `connection`, and return the
+        connection with the result. Close the connection if that fails.
+        """
         try:
             # Announce a random replica UUID on this connection. MySQL allows one binlog dump per
             # UUID, so a comparison dump under the relay's real UUID would end the relay's running
@@ -495,12 +509,12 @@ class SourceExaminer:
         waits: bool = True,
         registers: bool = True,
     ) -> ServerExamination:
-        """Query the server at an address, and decide whether the relay may pull from it.
+        """Log in at a database server, and decide whether the relay may replicate from it.
 
-        If comparing transactions takes more than `compare_seconds`, the decision is `uncompared`,
-        unless a difference is certain by then. With `waits`, a lagging server gets a moment to
-        catch up. With `registers`, the user's replication privilege is checked, which briefly puts
-        the relay into the server's list of replicas.
+        If comparing its transactions with the relay's takes more than `compare_seconds`, the
+        decision's code is `uncompared`, unless a difference is certain by then. With `waits`, a
+        lagging server gets a moment to catch up. With `registers`, the replication privilege is
+        tested by briefly registering as a replica.
         """
         examined, connection = await self._query_and_decide(
             login, context, compare_seconds=compare_seconds, waits=waits, registers=registers
@@ -511,8 +525,8 @@ class SourceExaminer:
     async def examine_and_connect_for_dump(
         self, login: SourceLoginParameters, context: Callable[[], SourceDecisionContext]
     ) -> tuple[ServerExamination, SourceConnection | None]:
-        """Decide whether to pull from a server. Return the decision and, if it is to pull, the
-        connection on which it was made.
+        """Log in at a database server, and decide whether the relay may replicate from it. Return
+        the decision and, if replication is allowed, an open connection to that same server.
         """
         kept: SourceConnection | None = None
 
@@ -612,8 +626,8 @@ class SourceExaminer:
         return found.decision.code in _LAGGING_DECISION_CODES
 
     def _newest_binlog_file_names(self) -> list[str]:
-        """Return the newest binlog file's name at the source and at the relay. A standby would be
-        reading from one of these files.
+        """Return the name of the newest binlog file as the source calls it and as the relay serves
+        it. A replica of either would be reading a file with one of these names.
         """
         return [
             name for row in self._relay.state.files[-1:] for name in (row.name, row.served_name)
@@ -627,10 +641,10 @@ class SourceExaminer:
         )
 
     async def _replicates_from_relay(self, info: SourceInfo) -> bool:
-        """Return whether the server replicates from this relay.
+        """Return whether the database server is a replica of this relay.
 
-        The cluster's list of replicas is some seconds old, so the server's own answer takes
-        precedence.
+        The relay's cached list of connected replicas may be seconds old, so the server's own
+        replica status takes precedence.
         """
         # Look a Galera node up by its server id, which is all that the list of replicas has for it.
         is_galera = info.is_galera
@@ -657,8 +671,8 @@ class SourceExaminer:
         *,
         registers: bool,
     ) -> None:
-        """Raise an error if the MySQL user may not replicate, or if the relay cannot switch between
-        file positions and GTIDs at this server.
+        """Raise an error if the configured change from file positions to GTIDs is impossible with
+        this server, or, with `registers`, if the MySQL user lacks the replication privilege.
         """
         state = self._relay.state
         await check_switch_to_gtid_mode(state, login.config, info, connection)
@@ -675,10 +689,11 @@ class SourceExaminer:
         connection: SourceConnection,
         compare_seconds: float,
     ) -> HistoryComparison | None:
-        """Compare the server's transactions with the relay's.
+        """Compare the content of the server's recent transactions with the relay's copies, for at
+        most `compare_seconds`. Return the result, or None if nothing is certain by then.
 
-        The given connection is used up before another is opened, because the user may be allowed
-        only one connection.
+        The comparison uses and closes `connection` before it opens another, because the MySQL user
+        may be limited to one connection.
         """
         unused = [(connection, info)]
         again = partial(self.reach, login, info)

@@ -35,8 +35,9 @@ class PositionChecker(Protocol):
 async def check_switch_to_gtid_mode(
     state: RelayState, config: SourceConfig, info: SourceInfo, source: PositionChecker
 ) -> None:
-    """Raise ReplicationImpossibleError if the relay should change to GTIDs, but has not reached the
-    source's newest binlog file.
+    """Raise ReplicationImpossibleError if the relay is configured to switch from file positions to
+    GTIDs, but this server is not its current source, or the relay has not reached the source's
+    newest binlog file.
 
     The caller has checked that the source's `gtid_mode` is ON.
     """

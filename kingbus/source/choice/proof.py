@@ -1,10 +1,9 @@
-"""Compares transactions that a server and the relay both have under the same GTIDs.
+"""Checks that a database server and the relay have the same transaction content under the same
+GTIDs.
 
-GTID sets alone prove nothing: they match again once a server has written as many other transactions
-under the old numbers. This module compares the content, and `decision` draws the conclusions.
-
-A dump uses up its connection, so each transaction needs a new connection, which must lead to the
-same server.
+Equal GTID sets are not enough: a server restored from a backup reuses GTID numbers for new
+transactions. Each transaction is fetched with its own binlog dump, which needs a new connection to
+the same server. The module `decision` acts on the result.
 """
 
 import contextlib
@@ -52,9 +51,8 @@ SEARCH_SECONDS_MAX: Final = 20.0
 finding the others that differ. If it runs out, the error message lists only those found so far.
 """
 TRANSACTION_FETCH_ATTEMPTS: Final = 2
-"""How often a server is asked for a transaction that it does not send.
-
-A dump that is killed, or whose server shuts down, may end like one that has nothing to send.
+"""How many times a transaction is requested from a server for comparison before it counts as
+unavailable. A retry is needed because a killed binlog dump can look like an empty one.
 """
 EMPTY_TRANSACTIONS_MAX: Final = 16
 """When a server's latest transactions are compared with the relay's, heartbeat transactions that
@@ -62,14 +60,15 @@ the server logged as empty prove nothing and are skipped. This is the most that 
 """
 
 ServerReconnector: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]]
-"""A callback that opens a new connection to the server being compared, and returns it with the
-server's current description.
+"""A callback that opens a new connection to the server whose transactions are being compared with
+the relay's, and returns the connection with that server's current identity and GTID sets.
 """
 
 
 async def fingerprint_lost_transactions(relay: ChannelLog, lost: GtidSet) -> list[Fingerprint]:
-    """Return fingerprints of the `lost` transactions, by which a server that still has them can be
-    recognized after the relay has dropped them.
+    """Return fingerprints (hashes and times) of a few of the `lost` transactions, read from the
+    relay's binlog. They let the relay recognize a server that still has those transactions after
+    the relay has deleted its own copy.
     """
     found = [
         await find_stored_transaction(relay, *gtid)
@@ -91,8 +90,9 @@ class HistoryComparer:
         *,
         server_id: int,
     ) -> None:
-        """Prepare the comparison. `server_id` is used for its dumps, and must differ from the
-        relay's, whose own dump would otherwise be ended.
+        """Prepare to compare a server's transactions with the relay's. `reach` opens a connection
+        to the server. `server_id` is used to request binlog dumps, and must differ from the relay's
+        id, or the server would end the relay's replication.
         """
         self._relay = relay
         self._known = known
@@ -107,11 +107,11 @@ class HistoryComparer:
         """
 
     async def run(self, is_short_of_connections: Callable[[], bool]) -> None:
-        """Run the comparison and set `proof`. Raises the connection's errors if the server cannot
-        be queried.
+        """Compare selected transactions of the server with the relay's copies, and store the result
+        in `self.proof`. Connection errors are passed on.
 
-        If connections are scarce, only the last transaction of the current source is compared, as
-        when a dump resumes.
+        Each transaction needs a new connection. So if `is_short_of_connections()` is true and the
+        server is the current source, one matching transaction is enough.
         """
         known, info = self._known, self._info
         if lost := self._sets.find_irrecoverable_gtids(
@@ -179,8 +179,8 @@ class HistoryComparer:
         return False
 
     async def _find_earlier_errant_gtids(self) -> GtidSet:
-        """Return the errant transactions that the server wrote before the first of its transactions
-        that the relay has.
+        """On MariaDB, return the errant transactions that the server wrote before the first of its
+        own transactions that the relay received. Its GTID state alone does not reveal them.
         """
         known, found = self._known, GtidSet()
         hiding = self._sets.list_gtids_masking_errant(known.executed)
@@ -205,10 +205,11 @@ class HistoryComparer:
         return found
 
     async def _find_abandoned_transaction(self) -> str:
-        """Return the GTID of a transaction whose loss was accepted but that this server still has,
-        or "".
+        """Return the GTID of a transaction that this server still has although an operator accepted
+        its loss at the source, or "" if there is none.
 
-        Fingerprints are compared, because the relay's files no longer contain such transactions.
+        Stored fingerprints are compared, because the relay's binlog files no longer contain such
+        transactions.
         """
         for fingerprint in self._known.choice.abandoned:
             lost = TransactionSample(event=fingerprint.event)
@@ -219,9 +220,9 @@ class HistoryComparer:
         return ""
 
     def _limit_time_and_ignore_errors(self) -> contextlib.ExitStack:
-        """Return a context that limits the time and ignores errors.
-
-        It is used to find more details of a difference that is already certain.
+        """Return a context manager that gives up after `SEARCH_SECONDS_MAX` and suppresses
+        KingbusError. It wraps the optional search for further differing transactions, once one
+        difference is certain.
         """
         stack = contextlib.ExitStack()
         stack.enter_context(trio.move_on_after(SEARCH_SECONDS_MAX))
@@ -351,10 +352,11 @@ class HistoryComparer:
         )
 
     async def _has_regained_lost_gtids(self, lost: GtidSet) -> bool:
-        """Return whether the server has regained all `lost` transactions unchanged.
+        """Return whether a server that had lost the transactions `lost` now has them again, with
+        the same content as in the relay.
 
-        This compares the first and last transaction of each range, and the transaction before each
-        range, where the server would have written something else first.
+        Only the first and last GTID of each interval are compared, and the GTID before each
+        interval, which the server may have reused for another transaction.
         """
         for gtid in boundary_gtids(lost):
             stored = await find_stored_transaction(self._relay, *gtid)
@@ -373,8 +375,9 @@ class HistoryComparer:
         (sample, file), state, info = stored, self._relay.state, self._info
         if sample.is_empty:
             return False
-        # Compare an empty transaction by its commit time, because a replica logs no rows for a
-        # statement that changed none.
+        # The server's copy is empty, which is legitimate if the statement changed no rows on a
+        # replica. Treat the two copies as the same transaction only if their original commit times
+        # are equal.
         if theirs.is_empty:
             return (
                 not sample.original_commit_microseconds

@@ -13,8 +13,8 @@ from kingbus.source.choice.fitness import (
 from kingbus.texts import escape_and_truncate
 
 EXPLAINED_SERVERS_MAX: Final = 16
-"""The most servers for which the guard explains individually why they were not promoted. Any
-further servers share one sentence.
+"""The explanation of an automatic failover has one sentence for each server that was not promoted,
+up to this many servers. Any further servers share one sentence.
 """
 REASON_CHARACTERS_MAX: Final = 400
 """The maximum length of one sentence that explains why a replica was or was not promoted. The admin

@@ -1,8 +1,8 @@
-"""Reads and writes what the Raft log records about servers: which is the source, and whose history
-differs from the relay's.
+"""Reads and writes two kinds of Raft log records: which database server is the source, and which
+servers have transactions that diverge from the relay's.
 
-Every leader reads these records from the log. While a member runs a version without such entries,
-only the current leader remembers them, and the next leader relies on the last session.
+While some node runs a kingbus version too old for these records, the leader keeps them only in
+memory, and the next leader infers the source from the last replication connection.
 """
 
 from collections.abc import Callable
@@ -52,8 +52,8 @@ _CHOICE_UPDATE_ATTEMPTS: Final = 5
 
 
 class ChoiceChangedError(KingbusError):
-    """A change to the record of which server is the source failed, because another change was
-    stored first.
+    """An update of the Raft log's record of which database server is the source failed, because a
+    concurrent update was stored first.
     """
 
 
@@ -143,15 +143,16 @@ class SourceRecords:
         self.lowest_version = lowest_version
         self._differing: dict[str, HistoryDiffers] = {}
         self._choice: tuple[SourceChoice, SourceConfig] | None = None
-        """The record of which server is the source while it is kept only in memory, and the
-        configuration under which it was made.
+        """The selected source server and the source configuration at that time. This is kept in
+        memory only while some node is too old for the selection to be stored in the Raft log.
         """
 
     # The following methods read and change the record of which database server is the source.
 
     def choice(self, config: SourceConfig) -> SourceChoice:
-        """Return the record of which server is the source, as it applies under `config`, which need
-        not be the stored configuration.
+        """Return the record of which database server is the source, adjusted as if the source
+        configuration were `config`. `config` may be a proposed configuration that is not stored
+        yet.
         """
         state = self._relay.state
         if state.choice is not None:
@@ -179,8 +180,8 @@ class SourceRecords:
         )
 
     async def store_source_choice(self, choice: SourceChoice) -> None:
-        """Store the record of which server is the source. Raises ChoiceChangedError if another
-        record was stored first, and the Raft node's errors.
+        """Store in the Raft log which database server is the source. Raises ChoiceChangedError if a
+        concurrent change was stored first, and passes on the errors of the Raft proposal.
         """
         state, proposed = self._relay.state, copy_protobuf_message(choice)
         if not self.can_record_source_choice:
@@ -203,8 +204,8 @@ class SourceRecords:
 
     @property
     def can_record_promotions(self) -> bool:
-        """Whether all members run a version that records promotions and whether commits are
-        safe.
+        """Whether the Raft log can store the progress of a promotion and the source's semi-sync
+        safety, which requires a selected source and a recent kingbus version on every node.
         """
         return (
             self._relay.state.choice is not None
@@ -213,8 +214,8 @@ class SourceRecords:
 
     @property
     def can_record_instances(self) -> bool:
-        """Whether all cluster nodes run a version that records database servers and maintenance
-        periods.
+        """Whether the Raft log can store the list of database servers and maintenance periods,
+        which requires a selected source and a recent kingbus version on every node.
         """
         return (
             self._relay.state.choice is not None
@@ -223,14 +224,18 @@ class SourceRecords:
 
     @property
     def can_record_row_loss(self) -> bool:
-        """Whether all cluster nodes run a version that records which servers may have lost rows."""
+        """Whether the Raft log can mark database servers as possibly missing rows, which requires a
+        selected source and a recent kingbus version on every node.
+        """
         return (
             self._relay.state.choice is not None
             and self.lowest_version() >= MIN_VERSION_FOR_SUSPECT_SERVERS
         )
 
     def list_recorded_servers(self) -> list[DatabaseInstance]:
-        """Return the recorded database servers, or an empty list while no source is stored."""
+        """Return the database servers (the source and its replicas) that are registered in the Raft
+        log, or an empty list if no source is configured.
+        """
         config = self._relay.state.source_config
         if config is None or not config.addresses:
             return []
@@ -294,8 +299,8 @@ class SourceRecords:
     # from the relay's.
 
     def differing(self) -> dict[str, HistoryDiffers]:
-        """Return the known differences between servers' histories and the relay's, by server
-        UUID.
+        """Return the records of the servers whose transactions have diverged from the relay's, by
+        server UUID.
         """
         logged = self._relay.state.differing.records()
         return self._differing | {record.source_uuid: record for record in logged}
@@ -313,8 +318,8 @@ class SourceRecords:
         await self._propose(differs)
 
     async def settle(self, source_uuid: str) -> None:
-        """Remove the record that a server's history differs, after an operator has dealt with
-        it.
+        """Delete the record that the server `source_uuid` has transactions that diverge from the
+        relay's, after an operator has resolved the divergence.
         """
         self._differing.pop(source_uuid.lower(), None)
         if self._relay.state.differing.get_divergence(source_uuid) is not None:
@@ -326,7 +331,7 @@ class SourceRecords:
         await propose_and_apply(self._node, command)
 
     def forget_differences(self) -> None:
-        """Forget the differences that are only in memory, so that servers are checked again after a
-        change of configuration.
+        """Forget the divergences between servers and the relay that are known only in memory and
+        not in the Raft log, so that those servers are compared again after a configuration change.
         """
         self._differing.clear()

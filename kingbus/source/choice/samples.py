@@ -1,6 +1,5 @@
-"""Reads a transaction from the relay's log, or from a server through a short binlog dump.
-
-The module `content` decides whether the two transactions are the same.
+"""Reads the beginning of a transaction from the relay's binlog, or from a database server through a
+short binlog dump, so that the module `content` can compare the two copies.
 """
 
 from bisect import bisect_left
@@ -54,8 +53,8 @@ from kingbus.source.choice.flavors.mariadb import binlog_gtid_position
 SOCKET_READ_BYTES: Final = 256 << 10
 INDEX_ROWS_PER_READ: Final = 512
 SEARCH_TRANSACTIONS_MAX: Final = 1000
-"""The most transactions that `find_last_stored_transaction` examines, going back from the end of
-the log.
+"""The maximum number of transactions that are examined, from the end of the relay's binlog
+backwards, to find one that can be compared with a server's copy.
 """
 _EVENT_BYTES_MAX: Final = 2 * COMPARED_BYTES_MAX
 _DUMP_REQUEST_ERROR_CODES: Final = frozenset((1236, 1773))
@@ -66,9 +65,6 @@ may still work.
 
 StoredTransaction: TypeAlias = tuple[TransactionSample, FileRow]
 """A transaction from the relay's log, with the binlog file that contains it."""
-
-
-# Reading from the relay -------------------------------------------------------------------------
 
 
 async def find_last_stored_transaction(
@@ -154,8 +150,8 @@ async def _read_batch_unless_purged(
 def _read_transaction_at_packet(
     batch: ServedBatch, first: int, row: IndexedBatchMetadata, file: FileRow
 ) -> TransactionSample:
-    """Read the transaction that begins at packet number `first` of a stored block of binlog events,
-    as far as that block contains it.
+    """Read the transaction that begins at packet index `first` of a batch of binlog events into a
+    sample for comparison. Events that lie in a later batch are not included.
     """
     crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
     reader = TransactionSampleBuilder(
@@ -174,19 +170,18 @@ def _without_checksum(event: bytes | memoryview, crc_bytes: int) -> bytes:
     return bytes(event[: min(len(event) - crc_bytes, _EVENT_BYTES_MAX)])
 
 
-# Reading from a server --------------------------------------------------------------------------
-
-
 @dataclass(slots=True, kw_only=True)
 class FetchedTransaction:
-    """A server's response to a binlog dump that requested one transaction."""
+    """The result of requesting one transaction from a server's binary log, in order to compare it
+    with the relay's copy.
+    """
 
     sample: TransactionSample | None = None
     """The requested transaction, or None if the server did not send it."""
     preceding_gtids: GtidSet = field(default_factory=GtidSet)
-    """The GTIDs that precede the requested transaction in the server's binary log. For MySQL these
-    are limited to the GTIDs that were also requested. For MariaDB they are the last GTID of each
-    server id.
+    """The GTIDs that the server's binary log has before the requested transaction, used to find
+    errant transactions. For MySQL these are limited to GTIDs that were also requested. For MariaDB
+    they are the last GTID of each server id.
     """
     refusal: str = ""
     """Why the server did not send the transaction."""
@@ -195,11 +190,11 @@ class FetchedTransaction:
 def dump_request_for(
     stored: TransactionSample, info: SourceInfo, executed: GtidSet, *, server_id: int, also: GtidSet
 ) -> tuple[str | None, int, bytes]:
-    """Build the request for a dump that starts with the transaction `stored` and stops at the end
-    of the binary log.
+    """Build a binlog dump request that fetches the server's copy of the transaction `stored`, and
+    does not wait for new events.
 
-    MySQL also sends the transactions in `also`, wherever they are. Returns the GTID position to set
-    beforehand at MariaDB (None for MySQL), the command, and the command's body.
+    MySQL also sends the transactions in the GTID set `also`. Returns the GTID position to set
+    beforehand on MariaDB (None for MySQL), the command byte, and the command's body.
     """
     uuid, tag, number = stored.gtid
     if info.flavor == MARIADB:
@@ -216,14 +211,16 @@ def dump_request_for(
 def _mariadb_position_before_gtid(
     uuid: bytes, number: int, info: SourceInfo, executed: GtidSet
 ) -> MariadbGtidPosition:
-    """Return the MariaDB position of a replica that has everything except one domain's transactions
-    from the given GTID on.
+    """Return the MariaDB GTID position from which a binlog dump starts with the transaction
+    (`uuid`, `number`): just before that transaction in its domain, and at the server's latest GTID
+    in all other domains.
     """
     domain, _ = split_domain_server_key(uuid)
     last = dict(binlog_gtid_position(info).last)
     last.pop(domain, None)
-    # If two server ids have used the same number, the other server's transaction may come later in
-    # the log, so prefer this server id.
+    # Collect the GTIDs that could precede the wanted transaction. At equal sequence numbers the
+    # third element prefers the transaction's own server id, because another server's GTID may lie
+    # later in the binlog.
     found = [(*MariadbGtidPosition.from_gtid_set(info.gtid_purged).last.get(domain, (0, 0)), True)]
     for key, _, first, end in executed.runs():
         if is_mariadb_key(key) and split_domain_server_key(key)[0] == domain and first < number:
@@ -237,8 +234,9 @@ def _mariadb_position_before_gtid(
 async def read_fetched_transaction(
     connection: SourceConnection, expected: TransactionSample, shown: FetchedTransaction
 ) -> None:
-    """Read the dump that `dump_request_for` has requested into `shown`, which stays valid if this
-    task is cancelled.
+    """Read a binlog dump until the transaction with the GTID of `expected` has arrived, and store
+    it, or the server's refusal, in `shown`. Partial results remain in `shown` if the task is
+    cancelled.
 
     Raises SourceUnreachableError if the dump breaks off, and SourceRefusedError if the user may not
     request dumps.

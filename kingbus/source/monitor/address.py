@@ -1,9 +1,10 @@
-"""Keeps the latest reports from one server address, and decides when to log in there.
+"""Stores the latest poll results for one database server address, and decides when to log in there
+again.
 
-Reports come in two ways. The monitor's poll logs in anew, which shows whether the next session
-could log in. During a session, `watch` also keeps a connection open, so that no slow login delays
-its query of each second (the `SourcePoll`). Only the monitor's poll retries a refused login, since
-every refusal may count towards locking the account.
+There are two kinds of poll. `SourceMonitor` logs in anew each time, which shows whether the relay
+could reconnect. During replication, the module `watch` also queries the source every second on a
+connection that stays open. Only the first kind retries a refused login, because each refusal may
+count towards locking the account.
 """
 
 from collections.abc import Awaitable, Callable
@@ -29,14 +30,16 @@ from kingbus.source.monitor.stalls import POLL_HISTORY_LENGTH
 _log = log.get_logger("receiver")
 
 LOGIN_RETRY_POLL_SECONDS: Final = 1.0
-"""The pause between checks of whether a refused login may be retried. Polling is needed because
-storing a new password triggers no event.
+"""After a server has refused the relay's login, how often a waiting task checks whether it may try
+again. Polling is needed because storing a new password triggers no event.
 """
 
 
 @dataclass(slots=True, kw_only=True)
 class OwnCommitTracker:
-    """Tracks the transactions that a server has written itself, over successive polls."""
+    """Tracks the transactions that a database server commits itself between polls, to detect a
+    server other than the source that is accepting writes.
+    """
 
     gtids_at_first_poll: GtidSet
     gtids_at_latest_sample: GtidSet
@@ -84,36 +87,42 @@ class AddressMonitor:
         written.
         """
         self.source: ServerExamination | None = None
-        """The result of the last poll that reached the chosen source."""
+        """The result of the latest poll of this address in which the relay's current source
+        answered, or failed to answer.
+        """
         self.other: ServerExamination | None = None
-        """The result of the last poll, if it reached a server other than the chosen source."""
+        """The result of the latest poll of this address, if the server there is not the relay's
+        current source. Otherwise None.
+        """
         self.has_replicated = False
         """Whether any poll has found this server, the relay's source, replicating from another
         server.
         """
         self.ahead_since: tuple[float, int] | None = None
-        """The time since which the server has had more transactions than the relay, and the relay's
-        transaction count at that time.
+        """The time since which this server has had transactions that the relay lacks, paired with
+        the relay's transaction count at that time, to detect stalled replication. None if the
+        server is not ahead.
         """
         self.pulses: tuple[SourcePoll, ...] = ()
-        """The session's last `POLL_HISTORY_LENGTH` polls of the source's semi-sync and read-only
-        state, the newest last.
+        """The latest polls of the source's semi-sync and read-only state during the current
+        replication connection, oldest first, up to `POLL_HISTORY_LENGTH`.
         """
         self.read_only = False
         """Whether the source of the current replication session is read-only. The value is False
         without a session.
         """
         self.lockout: Problem | None = None
-        """The problem to report if the relay's MySQL account may not use the connection that the
-        source reserves for administrators, or None.
+        """The warning to report if the relay's MySQL account could not log in once the source has
+        reached `max_connections`, or None.
         """
 
     # The following methods track refused logins at this address, and open connections.
 
     @property
     def login_retry_state(self) -> LoginRetryState:
-        """The state of logins with the stored password. Storing a new password resets this
-        state.
+        """Whether this server has refused the stored password, and when the next login may be
+        tried. The state is reset when the source configuration changes, for example by a new
+        password.
         """
         stored = self._stored()
         if self._login is None or self._login[0] is not stored:
@@ -157,11 +166,11 @@ class AddressMonitor:
     async def connect_with_retries(
         self, connect: Callable[[], Awaitable[SourceConnection]], *, retry_seconds: float
     ) -> SourceConnection:
-        """Open a long-lived connection, retrying until it succeeds. An unreachable server is tried
-        every `retry_seconds`.
+        """Call `connect` until it succeeds, and return the connection to the database server. An
+        unreachable server is retried at least every `retry_seconds`.
 
-        The first retries come sooner, because after a change of leader, waiting commits occupy all
-        connections for a moment.
+        The first retries come sooner, because after a Raft leader change, commits that wait for
+        semi-sync briefly occupy all of the source's connections.
         """
         backoff = Backoff(min(LOGIN_RETRY_POLL_SECONDS, retry_seconds), retry_seconds)
         while True:
@@ -190,7 +199,9 @@ class AddressMonitor:
         self.has_replicated |= info is not None and info.replication == "running"
 
     def record_server_commits(self, info: SourceInfo, *, delay: float) -> None:
-        """Record the server's own transactions, which need `delay` seconds to reach the relay."""
+        """Record which transactions the polled server has written itself. Those older than `delay`
+        seconds are expected to have reached the relay by replication.
+        """
         own, now = filter_gtids_of_server(info, info.gtid_executed), trio.current_time()
         if self._commits is None or self._commits[0] != info.server_uuid:
             self._commits = (

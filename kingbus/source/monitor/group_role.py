@@ -1,11 +1,12 @@
-"""Decides which member of a replication group to pull from: the primary, a secondary, or any.
+"""Chooses the MySQL Group Replication member from which the relay replicates: the primary, a
+secondary, or any, as the option `follow` says.
 
-A session begins with any member that can be pulled from, so that nothing waits for an election. If
-that member does not have the configured role, another member is tried on a separate connection
-while the dump goes on. The session ends only when the other member is known to be fit.
+Replication starts from any usable member, so that it need not wait for an election. If that member
+has the wrong role, another member is checked on a separate connection, and the relay switches only
+if that member is usable.
 
-`auto` keeps the role that the first candidate had when it was named, or that the last failover led
-to; with semi-sync it means the primary. Mode `position` ignores roles.
+`follow=auto` keeps the role that the first configured address, or the last failover target, had at
+that time; with semi-sync it means the primary. Roles are ignored when replicating by file position.
 """
 
 from collections.abc import Mapping
@@ -34,8 +35,8 @@ operator configured it. The role is empty while the group has no primary.
 
 RETRY_SECONDS: Final = 10.0
 MEMBER_SWITCH_RETRY_SECONDS_MAX: Final = 600.0
-"""The longest pause between attempts to change to another group member. The pause doubles with each
-failed change, because each change ends a working session.
+"""The longest pause between attempts to switch the relay to another Group Replication member. The
+pause doubles after each failed switch, because every attempt interrupts working replication.
 """
 
 
@@ -54,10 +55,10 @@ def encode_follow_option(follow: str) -> str:
 
 
 def configured_group_role(config: SourceConfig) -> str:
-    """Return the group role that the settings require, or "" if the role depends on the member that
-    an operator names.
+    """Return the Group Replication role (such as `primary`) from which the configuration tells the
+    relay to replicate, or "" for `follow=auto` without semi-sync.
 
-    Semi-sync implies the primary, because only the primary's clients wait for acknowledgements.
+    Semi-sync implies the primary, because only the primary's commits wait for acknowledgements.
     """
     return config.follow or (PRIMARY if config.semi_sync else "")
 
@@ -97,10 +98,11 @@ def build_group_role_variable(
 def list_members_with_role(
     group: ReplicationGroup | None, role: str, config: SourceConfig
 ) -> list[str]:
-    """List the group members with `role`, configured addresses first, if the queried member has a
-    different role.
+    """List the addresses of the Group Replication members that have `role` (primary or secondary),
+    configured addresses first.
 
-    File positions are valid at only one server, so without GTIDs the list is empty.
+    The list is empty if the current source already has that role, or if the relay replicates by
+    file position, which is valid on only one server.
     """
     if group is None or group.role in {"", role} or config.mode == POSITION_MODE:
         return []
@@ -124,8 +126,8 @@ class GroupRoleFollower:
         self._inquiry = inquiry
         self._records = records
         self._tries_at = 0.0
-        # This flag says whether the relay has switched group members since its source last had the
-        # required role.
+        # Whether the relay has tried to switch to another Group Replication member since its source
+        # last had the wanted role (primary or secondary).
         self._has_changed = False
         self._backoff = Backoff(RETRY_SECONDS, MEMBER_SWITCH_RETRY_SECONDS_MAX)
         self._pause = RETRY_SECONDS
@@ -176,8 +178,8 @@ class GroupRoleFollower:
         self.problem = _no_member_message(role, reasons[0])
 
     async def _switch_to_group_member(self, config: SourceConfig, address: str, role: str) -> str:
-        """Make the group member at `address` the source. Return why it cannot be pulled from now,
-        or "" on success.
+        """Check that the Group Replication member at `address` has `role` and is usable, and record
+        it as the relay's source. Return "" on success, and otherwise the reason for not switching.
         """
         # Trust this address with the password, because the source has just named it as a group
         # member, although the Raft log may not list it yet.

@@ -1,6 +1,7 @@
-"""Notices the commits that a semi-sync source confirmed without an acknowledgement. Pure.
+"""Detects commits that a semi-sync source completed without an acknowledgement from any replica.
+This module does no I/O.
 
-The source can fall back to asynchronous replication and return between two polls. Only its counter
+The source can fall back to asynchronous replication and recover between two polls. Only its counter
 `Rpl_semi_sync_source_no_tx` shows that afterwards.
 """
 
@@ -13,7 +14,9 @@ from kingbus.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
 from kingbus.servers.server_info import SourcePoll
 
 ASYNC_COMMIT_REPORT_SECONDS: Final = 10.0
-"""How often unacknowledged commits are reported while their count at the source keeps rising."""
+"""While the source keeps completing commits without a semi-sync acknowledgement, a warning about
+them is logged at this interval.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,9 +41,11 @@ class UnacknowledgedCommits:
 
 
 class AsyncCommitTracker:
-    """Tracks the source's count of unacknowledged commits during one term of a leader.
+    """Tracks the source's count of commits completed without a semi-sync acknowledgement, for as
+    long as this node is the Raft leader.
 
-    This object outlives sessions, since most unacknowledged commits happen between two sessions.
+    The count is kept across reconnects, because most such commits happen while the relay is
+    disconnected.
     """
 
     def __init__(self) -> None:
@@ -77,11 +82,11 @@ class AsyncCommitTracker:
 
 
 def missing_replicas_problem(address: str, pulses: Sequence[SourcePoll]) -> Problem | None:
-    """Report a source that has semi-sync on, but has stopped waiting because it has too few
-    semi-sync replicas.
+    """Return a health problem if the source has semi-sync enabled, but commits asynchronously
+    because too few semi-sync replicas are connected. Otherwise return None.
 
-    This check is for a relay that does not acknowledge. The problem arises when the source's
-    replicas are moved under the relay.
+    This happens when the source's replicas are repointed to a relay that is not configured to send
+    semi-sync acknowledgements.
     """
     states = [pulse.semi_sync for pulse in pulses[-2:] if pulse.semi_sync and not pulse.read_only]
     if len(states) < 2 or any(

@@ -1,8 +1,8 @@
-"""Tracks whether the source would accept the receiver's next login. This module does no I/O.
+"""Tracks whether the source would accept the relay's next login. This module does no I/O.
 
-A running dump survives a change of its user's password, a locked account and a revoked privilege.
-The monitor logs in anew for each poll, so it notices such a change first. This module remembers a
-refusal, and decides when to try again.
+Running replication survives a changed password, a locked account and a revoked privilege, so the
+problem would only show at the next reconnect. Periodic test logins find it earlier. This module
+remembers a refusal, and decides when to try again.
 """
 
 from dataclasses import dataclass
@@ -24,9 +24,10 @@ the right password too.
 
 @dataclass(slots=True, kw_only=True)
 class LoginRetryState:
-    """Decides when to retry one stored password at one server.
+    """Remembers whether a database server has refused the relay's login with the stored password,
+    and when to try again.
 
-    Refusals that are not about the password are retried after `retry_seconds`.
+    A wrong password leads to increasing pauses. Other refusals are retried after `retry_seconds`.
     """
 
     retry_seconds: float
@@ -48,7 +49,9 @@ class LoginRetryState:
 
     @property
     def was_last_login_refused(self) -> bool:
-        """Whether the last login was refused. A user without the privilege can still log in."""
+        """Whether the server refused the relay's last login. A missing REPLICATION SLAVE privilege
+        does not count, because the login itself succeeded.
+        """
         return self.refusal is not None and not isinstance(self.refusal, SourcePrivilegeError)
 
     def record_successful_login(self, now: float, *, with_privilege: bool) -> None:
@@ -67,8 +70,9 @@ class LoginRetryState:
         self.retry_at = now + pause
 
     def problem(self, address: str) -> Problem | None:
-        """Return the refused login as a problem for the status of a receiver that is still pulling,
-        or None if no login was refused.
+        """Return a health problem if the source has refused a new login while the existing
+        replication connection still works, because the next reconnect would fail. Otherwise return
+        None.
         """
         error = self.refusal
         if error is None:

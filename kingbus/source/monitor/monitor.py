@@ -1,9 +1,8 @@
-"""Polls the source and the other known servers, in parallel with the receiver's sessions.
+"""Polls the source and the other known database servers in parallel with replication.
 
-This lets the relay switch to a server that was promoted while its source hangs or has become
-read-only, and notice a former source that keeps committing. `decision` decides, and an
-`AddressMonitor` keeps what each address has reported. This module derives the source's health from
-that, and sets the polling intervals.
+This lets the relay switch to a newly promoted server while its source hangs or is read-only, and
+notice a former source that keeps committing. This module derives the source's health from the
+polls, and sets the polling intervals. The module `decision` decides whether to switch.
 """
 
 import contextlib
@@ -51,14 +50,18 @@ UNANSWERED_ATTEMPTS_MAX: Final = 3
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PollIntervals:
-    """The monitor's polling intervals and time limits, in seconds. Tests set shorter values."""
+    """The intervals and time limits, in seconds, for polling the source and the other database
+    servers. Tests set shorter values.
+    """
 
     source: float = 10.0
     """The pause between polls of the source's address while it is healthy."""
     other_servers_seconds: float = 3.0
     unhealthy_source_seconds: float = 0.5
     refused: float = 60.0
-    """The pause after a refused login, since many of them may lock the account."""
+    """The pause before a database server is polled again after it has refused the relay's login. It
+    is long because repeated refusals may lock the account.
+    """
     doubtful_after_seconds: float = 3.0
     """The seconds without data from the source after which its health counts as doubtful.
     Replication also counts as stalled if nothing arrives for this long while another server has
@@ -69,7 +72,9 @@ class PollIntervals:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SessionState:
-    """The state of the receiver's connection to the chosen source."""
+    """The state of the relay's replication connection to its source, from which the source's health
+    is derived.
+    """
 
     is_running: bool = False
     has_recent_idle_heartbeat: bool = False
@@ -85,7 +90,9 @@ class SessionState:
     for example because its transactions have diverged.
     """
     has_error: bool = False
-    """Whether the receiver has stopped with an error that needs an operator."""
+    """Whether replication from the source has stopped with an error that an operator must
+    resolve.
+    """
     is_refused: bool = False
     """Whether the source refuses this node's login or replication privilege."""
 
@@ -106,10 +113,12 @@ class SourceMonitor:
         changed: Callable[[], None],
         pace: PollIntervals,
     ) -> None:
-        """Create the monitor of a channel's database servers.
+        """Create the monitor that polls the source and the other database servers of one
+        replication channel.
 
-        `changed` is called when another source has been chosen. While `is_full` reports that the
-        relay's reserved disk space is used up, a lack of new events is not blamed on any server.
+        `link` returns the state of the replication connection. `changed` is called when the relay
+        has selected another source. While `is_full` reports that the relay's disk quota is used up,
+        a lack of new events is not blamed on any server.
         """
         self._relay = relay
         self._inquiry = inquiry
@@ -139,7 +148,9 @@ class SourceMonitor:
         return self.get_address_monitor(self._records.choice(config).address)
 
     def _polls_of_other_servers(self) -> list[ServerExamination]:
-        """Return the latest poll of each address that did not lead to the chosen source."""
+        """Return the latest poll result of each database server other than the relay's current
+        source.
+        """
         return [monitor.other for monitor in self._monitors.values() if monitor.other is not None]
 
     def wake(self) -> None:
@@ -157,7 +168,9 @@ class SourceMonitor:
         self.wake()
 
     def clear_login_refusals(self) -> None:
-        """Discard earlier login refusals, which are out of date once a session has begun."""
+        """Forget which database servers have refused the relay's login. This is called when
+        replication starts, which shows that the stored password works.
+        """
         for monitor in self._monitors.values():
             monitor.clear_login_refusal()
 
@@ -165,7 +178,9 @@ class SourceMonitor:
     # polls.
 
     def health(self, config: SourceConfig) -> SourceHealth:
-        """Return the health of the chosen source: working, doubtful, demoted or lost."""
+        """Return the health of the relay's source: `working`, `doubtful` (failing, briefly silent
+        or unexpectedly read-only), `demoted` (now a replica) or `lost` (unreachable for long).
+        """
         link, choice = self._link(), self._records.choice(config)
         if (
             link.unanswered_attempts >= UNANSWERED_ATTEMPTS_MAX
@@ -196,8 +211,8 @@ class SourceMonitor:
         if config is None:
             return
         for seen in self._polls_of_other_servers():
-            # Report only diverged histories at other servers, because their other faults matter
-            # only at a failover.
+            # For a server other than the source, report only diverged transactions or semi-sync
+            # left on by a former source. Its other faults matter only at a failover.
             if seen.decision.is_divergence:
                 yield build_divergence_problem(seen.report.address, seen.decision)
             elif found := _not_rejoined_problem(seen):
@@ -274,7 +289,9 @@ class SourceMonitor:
             )
 
     def list_server_rejection_reasons(self) -> Iterator[str]:
-        """Yield, for each other server that answers, why the relay does not pull from it."""
+        """Yield, for each reachable database server other than the source, the reason why the relay
+        does not replicate from that server.
+        """
         for seen in self._polls_of_other_servers():
             if not seen.decision.allows_replication and seen.report.info is not None:
                 yield seen.decision.format_text_with_address(seen.report.address)
@@ -282,8 +299,8 @@ class SourceMonitor:
     # The following methods poll each database server in a task of its own.
 
     async def run(self, config: SourceConfig) -> None:
-        """Poll all addresses until cancelled. Each address has its own task, so that a slow server
-        delays no other.
+        """Poll the source and every other candidate server until cancelled. Each address has its
+        own task, so that a slow server delays no other.
         """
         self._config = config
         watched: set[str] = set()
@@ -315,7 +332,8 @@ class SourceMonitor:
         self, config: SourceConfig, address: str, watched: set[str]
     ) -> None:
         pace = self._pace
-        # Wait before the first poll, so that the replication session connects first.
+        # Wait before the first poll of this server, so that the relay's replication connection can
+        # log in first.
         await self._sleep_until_woken(pace.unhealthy_source_seconds)
         while address in self._list_addresses_to_poll(config):
             choice = self._records.choice(config)
@@ -353,8 +371,8 @@ class SourceMonitor:
         )
         is_early = trio.current_time() < monitor.login_retry_state.retry_at
         if monitor is chosen:
-            # Do not poll the source while the receiver connects: the receiver sees the result
-            # itself, and the user may be limited to one connection.
+            # Poll the source only while replication is running. A reconnect attempt shows the
+            # source's state anyway, and the MySQL user may be limited to one connection.
             return self._link().is_running and not is_early
         if is_working and chosen.login_retry_state.is_password_rejected and is_early:
             # The source has just rejected the stored password. Do not poll this other server, which
@@ -403,8 +421,8 @@ class SourceMonitor:
         return decision
 
     def _record_other_server_poll(self, monitor: AddressMonitor, seen: ServerExamination) -> None:
-        """Record a poll of a server other than the chosen source, and whether that server is ahead
-        of the relay.
+        """Store the poll result of a database server other than the source, and note since when
+        that server has had transactions that the relay lacks.
         """
         info, decision, before = seen.report.info, seen.decision, monitor.other
         if decision.action == "stop" and (before is None or before.decision.code != decision.code):
@@ -454,8 +472,8 @@ class SourceMonitor:
         is_long = trio.current_time() - since >= self._pace.doubtful_after_seconds
         return SourceDecisionContext(
             health=health,
-            # Skip the comparison of transactions while replicating, because the session checks the
-            # source's history itself.
+            # While replication is running, do not compare the source's transactions with the
+            # relay's again. That was checked when replication started.
             resumes_in_last_file=self._link().is_running,
             is_stalled=is_long and had == self._relay.state.executed.count(),
             gtids_written_while_watched=monitor.gtids_written_while_watched,
@@ -464,16 +482,18 @@ class SourceMonitor:
 
 
 def _has_replication_stopped(info: SourceInfo, monitor: AddressMonitor) -> bool:
-    """Return whether a server's replication is stopped. Without REPLICATION CLIENT, stopped
-    replication looks like no replication.
+    """Return whether the server is a replica whose replication is stopped. If the user may not read
+    the replica status, this is assumed for a server that has replicated before and shows no sign of
+    it now.
     """
     has_replicated = monitor.has_replicated or bool(info.applied.last)
     return info.replication == "stopped" or (info.replication == "unseen" and has_replicated)
 
 
 def _not_rejoined_problem(seen: ServerExamination) -> Problem | None:
-    """Report a former source that replicates with semi-sync still on. Its applier would wait for an
-    acknowledgement without showing an error.
+    """Return a health problem if a former source now replicates from the relay with source-side
+    semi-sync still enabled, or else None. Its SQL thread would wait for acknowledgements without
+    showing an error.
     """
     info, address = seen.report.info, seen.report.address
     if info is None or not (

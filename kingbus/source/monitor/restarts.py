@@ -1,9 +1,9 @@
-"""Detects whether the source has restarted, or has been replaced, since the relay last verified its
-history.
+"""Detects whether the source server has restarted, or been replaced, since the relay last compared
+its transactions with the relay's own.
 
-Every start of a server begins a new binary log file, and the receiver stores that file only after
-it has compared the two histories. So each member can tell from the log whether a start has been
-verified.
+Every server start begins a new binlog file, and the relay stores that file only after the
+comparison. So any node can tell from its newest binlog file whether the running server has been
+checked.
 """
 
 from dataclasses import dataclass, replace
@@ -54,8 +54,9 @@ class RestartDetector:
     async def identify_server_process(
         self, login: SourceLoginParameters, connection: SourceConnection
     ) -> ServerProcess:
-        """Read the server's identity and start time, and if the server is not verified, whether it
-        lacks transactions. Raises the connection's errors.
+        """Return the identity and start time of the server on `connection`. If the server has
+        restarted or been replaced since the relay last replicated from it, also check whether it
+        lacks any of the relay's transactions. Connection errors are passed on.
         """
         found = ServerProcess(
             identity=await connection.server_uuid(), started=await connection.query_start_time()
@@ -77,9 +78,10 @@ class RestartDetector:
             return None
         chosen = self._records.choice(state.source_config).server_uuid
         newest, is_stranger = state.files[-1], chosen not in {"", process.identity}
-        # Compare the server's start with the file's last event too, because a file that an applier
-        # has rotated has the older creation time of the applied transaction.
-        # Cap the last event's time at its arrival, because a session can set any timestamp.
+        # To see whether the server started before the relay's newest binlog file was written, use
+        # the file's last event time as well as its creation time, which is too old if a replication
+        # thread rotated the file. Cap the event time at its arrival, because a session can set any
+        # timestamp.
         written = min(newest.last_time, newest.last_received)
         is_known = process.started <= newest.start.created or process.started < written
         if is_known and not is_stranger:

@@ -1,8 +1,8 @@
-"""Decides what the Raft log records about the safety of the source's confirmed commits. This module
-does no I/O.
+"""Decides whether every commit that the source has reported to its clients is stored in the relay.
+This module does no I/O.
 
-A dead source cannot be queried, and the leader that watched it may be gone too. So a failover reads
-in the log whether it would lose commits. The record changes only when that answer changes.
+The answer is kept in the Raft log, because at a failover the source is dead and the leader that
+polled it may be gone too. The record is rewritten only when the answer changes.
 """
 
 from collections.abc import Mapping
@@ -19,21 +19,21 @@ from kingbus.servers.semi_sync import (
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF
 
 UNSAFE_LAG_SECONDS: Final = 5
-"""The lag that counts as a known loss of commits without semi-sync. A smaller lag is normal, since
-some commits are always in transit.
+"""Without semi-sync, a relay that lags this many seconds behind the source records that a failover
+would lose commits. A smaller lag is normal, because some commits are always in transit.
 """
 CRASH_DETECTION_SECONDS: Final = 5.0
-"""The time within which a crash of the source is noticed. A shorter gap in contact is no evidence
-that the source ran without the relay.
+"""The time within which the relay notices a crash of the source. If contact was lost for less than
+this, the source is not assumed to have kept committing without the relay.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommitSafety:
-    """Whether confirmed commits are safe in the relay, or else why they are not, as stored in
-    `SourceChoice`.
+    """Whether every commit that the source has completed is stored in the relay (`is_safe`), or
+    else the reason why a failover could lose commits (`unsafe`).
 
-    If neither field is set, nothing is promised and nothing is known to be lost.
+    If neither field is set, there is no guarantee, but no loss is known either.
     """
 
     is_safe: bool = False
@@ -72,8 +72,9 @@ def assess_safety_with_semi_sync(
 
 
 def assess_safety_when_async(before: CommitSafety, *, seconds_behind: int | None) -> CommitSafety:
-    """Return the safety record that follows from a poll of a source whose commits the relay does
-    not acknowledge.
+    """Return whether a failover is known to lose commits when the relay replicates without
+    semi-sync, judging by its lag `seconds_behind`. A small or unknown lag keeps the reason from
+    `before`.
     """
     if seconds_behind is None or 0 < seconds_behind < UNSAFE_LAG_SECONDS:
         return CommitSafety(unsafe=before.unsafe)
@@ -96,20 +97,20 @@ def safe_semi_sync_settings(choice: SourceChoice) -> Mapping[str, str]:
 def should_keep_semi_sync_settings(
     choice: SourceChoice, *, is_read_only: bool, is_enabled: bool
 ) -> bool:
-    """Return whether the stored semi-sync settings should be kept, regardless of what the source
-    shows now.
+    """Return whether to keep the source's semi-sync settings as stored in the Raft log, instead of
+    overwriting them with the settings that the source shows now.
 
-    A source that has restarted read-only and without semi-sync has confirmed nothing since. Storing
-    its new settings would keep guards from replacing it if it dies again. A promotion or a call-off
-    would also take them for the operator's choice, and make a source writable without semi-sync.
+    A source that restarted read-only with semi-sync off has committed nothing since. Storing "off"
+    would prevent an automatic failover, and a later promotion would treat "off" as the operator's
+    choice.
     """
     was_enabled = choice.semi_sync.get("enabled") == "ON"
     return is_read_only and was_enabled and (choice.is_safe or not is_enabled)
 
 
 def assess_safety_after_error(choice: SourceChoice) -> CommitSafety:
-    """Return the safety record that applies after the receiver has stopped pulling from a source
-    that is still running.
+    """Return whether a failover could lose commits after replication from a running source has
+    stopped with an error. It could, unless semi-sync blocks the source's commits in the meantime.
     """
     if choice.unsafe or blocks_commits_at_least(
         safe_semi_sync_settings(choice), SAFE_TIMEOUT_SECONDS_MIN
@@ -122,11 +123,11 @@ def assess_safety_after_error(choice: SourceChoice) -> CommitSafety:
 
 
 def note_unsafe(choice: SourceChoice, reason: str) -> None:
-    """Record a report, from a guard or command, that the source may confirm commits which the relay
-    lacks.
+    """Mark in `choice` that the source may have completed commits which the relay lacks, as
+    reported by the failover process or an operator's command.
 
-    A promotion that relies on safe commits is called off. The receiver records that commits are
-    safe again once it has seen semi-sync working and has caught up.
+    A running promotion that assumed no loss is cancelled. The mark is cleared once the relay has
+    seen semi-sync working and has caught up.
     """
     choice.is_safe, choice.unsafe = False, choice.unsafe or reason
     if choice.promotion.state == PROMOTION_BEGUN and choice.promotion.is_cut_off:
@@ -134,11 +135,11 @@ def note_unsafe(choice: SourceChoice, reason: str) -> None:
 
 
 def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: float) -> str:
-    """Return why the source may have confirmed commits that the relay lacks, or "" if no reason is
-    known.
+    """Return why a failover could lose commits that the source has completed but the relay lacks,
+    or "" if no reason is known.
 
-    `unseen_seconds` is how long the source may have run without the relay. A silent source may
-    still be running behind a network partition.
+    `unseen_seconds` is how long the source may have run without contact with the relay. A silent
+    source may still be running behind a network partition.
     """
     if choice.unsafe or blocks_commits_at_least(safe_semi_sync_settings(choice), unseen_seconds):
         return choice.unsafe
@@ -150,11 +151,11 @@ def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: fl
 
 
 def explain_no_automatic_failover(choice: SourceChoice, config: SourceConfig | None) -> str:
-    """Return why a guard may not replace the source without an operator, or "" if a failover would
-    lose nothing.
+    """Return why the automatic failover process (`kingbus guard`) may not replace the source, or ""
+    if a failover would lose no commits.
 
-    A source behind a network partition goes on running, so its commits must wait without timing
-    out.
+    A source behind a network partition keeps running, so its commits must wait for semi-sync
+    without timing out.
     """
     if config is None or not config.started:
         return "the receiver is stopped, so the relay does not replicate from the source"

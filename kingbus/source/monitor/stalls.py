@@ -15,8 +15,9 @@ from kingbus.servers.semi_sync import (
 from kingbus.servers.server_info import SourcePoll
 
 POLL_HISTORY_LENGTH: Final = 4
-"""How many polls of the source are kept. They span three seconds, whereas a change of leader blocks
-commits for only one second.
+"""How many of the once-a-second polls of the source's semi-sync state are kept to detect stuck
+commits. They span three seconds, longer than the one second for which a Raft leader change blocks
+commits.
 """
 
 
@@ -64,11 +65,12 @@ def detect_lost_acknowledgements(address: str, pulses: Sequence[SourcePoll]) -> 
 def diagnose_waiting_commits(
     address: str, pulses: Sequence[SourcePoll], *, acknowledges: bool, unsent: GtidSet
 ) -> Problem | None:
-    """Return a problem that explains why commits wait at the source, or None if they do not wait.
+    """Return a health problem that explains why commits are blocked at the source, judging by the
+    recent polls `pulses`, or None if they are not blocked.
 
-    `acknowledges` says whether the relay is configured to acknowledge. `unsent` are the
-    transactions that the source was logging at the last poll and that the relay lacks, although the
-    source says that it has nothing more to send.
+    `acknowledges` says whether the relay is configured to send semi-sync acknowledgements. `unsent`
+    holds the GTIDs that the source was committing at the last poll but has not sent, although it
+    reports having nothing more to send.
     """
 
     def problem(text: str, action: str, advice: str = "") -> Problem:

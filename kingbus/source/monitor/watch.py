@@ -1,13 +1,12 @@
-"""Watches the source during a session, and keeps its settings in the log up to date.
+"""Polls the source's settings during replication, and stores changes in the Raft log, so that every
+node can report them to replicas.
 
-Every node reports the source's values to replicas and tools, so each change goes into the log. The
-source is queried every few seconds, and at once after a new file starts, as happens with a change
-of `gtid_mode` or `binlog_checksum`. That needs a second connection, because the connection with the
-dump accepts no queries. If the source allows only one, the values are those of the session's start.
+The settings are read every few seconds, and at once after a new binlog file starts, as happens when
+`gtid_mode` or `binlog_checksum` changes. This needs a second connection, because the replication
+connection accepts no queries. Without one, the values from the start of replication are kept.
 
-It also notices what the dump does not show: that the source's binary log was reset, that its place
-in its replication group has changed, and, every second, whether it takes writes and waits for the
-relay.
+The polls also detect a reset of the source's binary log, a change of its Group Replication role,
+and, every second, its read-only and semi-sync state.
 """
 
 from collections.abc import Awaitable, Callable
@@ -50,8 +49,8 @@ GROUP_QUERY_PAUSE_SECONDS: Final = 2.0
 with semi-sync a newly elected primary waits until the relay has switched to it.
 """
 GTID_INTERVALS_PER_PAUSE_SECOND: Final = 1000
-"""How many GTID intervals add one second to the pause between checks of the source's binary log.
-The source sends its complete GTID set for each check, so a large set is checked less often.
+"""The pause between checks for a reset of the source's binary log grows by one second for this many
+intervals in its GTID set, because each check transfers the whole set.
 """
 
 _log = log.get_logger("receiver")
@@ -118,8 +117,8 @@ class SourceSettingsWatcher:
         self._info = info
         self._had = relay.state.executed.subtract(relay.state.accepted_lost_gtids)
         self._position = relay.state.mariadb_resume_position
-        """The MariaDB position that the source had at the last check of its binary log. `_had`
-        holds the corresponding GTID set.
+        """The MariaDB GTID position that the source must still have at the next check for a reset
+        of its binary log. `_had` holds the corresponding GTID set.
         """
         self._checks_at = 0.0
         self._lowest_version = lowest_version
@@ -139,8 +138,8 @@ class SourceSettingsWatcher:
         """
         self._file = 0
         self._privilege_at = 0.0
-        """The time of the next check whether the relay's account may use the connection that the
-        source reserves for administrators.
+        """The time of the next check whether the relay's account could still log in once the source
+        has reached `max_connections`.
         """
 
     async def run(self) -> None:
@@ -194,10 +193,11 @@ class SourceSettingsWatcher:
                 return
 
     async def _check_privilege(self, connection: SourceConnection) -> None:
-        """Check whether the relay could still log in if waiting commits occupied every connection.
+        """Check whether the relay's account could still log in if commits waiting for semi-sync
+        used up the source's `max_connections`, and store any warning.
 
         A missing privilege is checked again at every poll, so that the status soon reflects a
-        GRANT. Nothing is queried while commits are stuck, since a waiting GRANT would block the
+        GRANT. Nothing is queried while commits are stuck, because a waiting GRANT would block the
         query.
         """
         pulses, now = self._monitor.pulses, trio.current_time()
@@ -207,8 +207,9 @@ class SourceSettingsWatcher:
             self._privilege_at = now if self._monitor.lockout else now + ASK_SECONDS
 
     async def _wait_for_ack_request(self, pulse: SourcePoll) -> None:
-        """Wait until a source whose commits did not wait starts to request acknowledgements, so
-        that the change can be logged at once.
+        """If semi-sync was not in effect at the last poll, wait until the source requests an
+        acknowledgement, so that the caller can poll again at once. In all other cases wait until
+        cancelled.
         """
         semi_sync, asked = pulse.semi_sync, self._asked()
         if semi_sync is None or semi_sync.holds_commits or not self._is_semi_sync_configured():
@@ -243,10 +244,10 @@ class SourceSettingsWatcher:
             await self._follow(settings.group)
 
     async def _register_replica_address(self, connection: SourceConnection) -> None:
-        """Register the relay's address for replicas at the source, if the address has changed.
+        """Send COM_REGISTER_SLAVE again if the address at which the relay serves replicas has
+        changed, so that topology tools find that address in SHOW REPLICAS.
 
-        Topology tools use this address. MySQL keeps one entry per server id. MariaDB keeps one
-        entry per connection, and shows them all.
+        MySQL replaces the row for the server id, whereas MariaDB shows one row per connection.
         """
         now = self._reported()
         if now == self._registered:

@@ -1,16 +1,13 @@
-"""Sends semi-sync acknowledgements for the transactions that a majority has committed and this node
-has applied.
+"""Sends semi-sync acknowledgements to the source for transactions that a Raft majority has stored
+and this node has applied.
 
-The acknowledged position is the relay's visible end. If the source has left out transactions right
-after that position because the relay already has them, their end is acknowledged instead. This
-module must not depend on how the source's bytes are read, or on how a batch gets into the log.
+The acknowledged position is the end of the relay's last complete transaction, extended over any
+following transactions that the source skipped because the relay already has them. One
+acknowledgement covers everything before it, and the first is sent without a request.
 
-The task that applies a batch sends the acknowledgement. The acknowledger's own task only sends the
-bytes that the socket did not accept at once.
-
-An acknowledgement covers everything before it. So all batches that are applied while an
-acknowledgement is being sent need only one further acknowledgement. The first acknowledgement is
-sent without a request.
+The task that applies the events sends the acknowledgement directly. A background task only sends
+bytes that the socket did not accept at once. This module must not depend on how events are read or
+stored.
 """
 
 import trio
@@ -63,7 +60,8 @@ class Acknowledger:
         self._skipped: tuple[str, int, int] | None = None
         self._session = session
         self._metrics = counts
-        # This holds the unsent rest of an acknowledgement packet, with its file and position.
+        # If a semi-sync acknowledgement was only partly sent, this holds its remaining bytes, and
+        # the binlog file and position that it acknowledges.
         self._unsent: tuple[bytes, str, int] | None = None
         self._has_unsent = trio.Event()
         # Whether more transactions were stored while an acknowledgement packet was only partly
@@ -80,7 +78,9 @@ class Acknowledger:
 
     @property
     def source_waits_for_acks(self) -> bool:
-        """Whether the source waits for acknowledgements."""
+        """Whether semi-sync is active on this connection, so that the source's commits wait for the
+        relay's acknowledgements.
+        """
         return self.has_semi_sync_headers and self.is_on
 
     @property
@@ -90,10 +90,11 @@ class Acknowledger:
 
     @property
     def is_acknowledgement_wanted(self) -> bool:
-        """Whether the source may be waiting for an acknowledgement that has not been scheduled yet.
+        """Whether the source may be waiting for a semi-sync acknowledgement that the relay has not
+        scheduled yet.
 
-        The source requests no acknowledgement for transactions that it leaves out of the dump, but
-        still waits for one.
+        This includes transactions that the source skipped because the relay already has their
+        GTIDs: the source requests no acknowledgement for them, but still waits for one.
         """
         has_skipped = self.has_semi_sync_headers and self._plain.trailing_skipped_range not in {
             None,
@@ -115,8 +116,9 @@ class Acknowledger:
             self._plain.trailing_skipped_range,
         )
         if is_applied and self.has_semi_sync_headers and not self._has_begun:
-            # A dump by GTID set omits the transactions that the relay has, but the source may have
-            # been waiting for their acknowledgement since the last leader died.
+            # Send the first acknowledgement unrequested. The source does not resend transactions
+            # that the relay already has, but may have been waiting for their acknowledgement since
+            # the previous leader died.
             self._has_begun = is_requested = True
         stream.is_asked = False
         if is_requested and is_applied:
@@ -133,8 +135,8 @@ class Acknowledger:
         self._metrics.semi_sync_active.set(self.source_waits_for_acks)
 
     def acknowledge_applied_position(self) -> None:
-        """Acknowledge the end of the relay's last complete transaction to the source, now that this
-        node has applied the requested transactions. This method never raises.
+        """Send the source a semi-sync acknowledgement for everything up to the end of the last
+        complete transaction stored in the relay. This method neither blocks nor raises.
         """
         if self._is_stopped:
             return

@@ -1,7 +1,7 @@
-"""Adds the time of receipt to the batches of `BinlogStreamParser`, which has no clock.
+"""Stamps each batch of binlog events with the time at which the relay received it from the source.
 
-This module also decides whether the receiver is caught up, because only then does the time of
-receipt approximate the time of the commit.
+This module also tracks whether the relay is caught up with the source, because only then is the
+time of receipt close to the time of the commit.
 """
 
 import math
@@ -25,13 +25,15 @@ CLOCK_JUMP_THRESHOLD_SECONDS: Final = 5.0
 replication lag grows gradually.
 """
 VERSION_CHECK_INTERVAL_SECONDS: Final = 0.1
-"""How often the fast path for small transactions checks whether all cluster nodes understand the
-field with the time of receipt.
+"""How often the low-latency code path for small transactions checks whether every node's kingbus
+version can read the time of receipt in a Raft log entry.
 """
 
 
 class CaughtUpTracker:
-    """Tracks whether the receiver has recently been caught up with the source."""
+    """Tracks whether the relay has recently been caught up with the source, judging by heartbeats
+    and by the timestamps of binlog events.
+    """
 
     def __init__(self, clock_difference: float) -> None:
         self._usual_age = self._stepped_age = -clock_difference
@@ -57,10 +59,12 @@ class CaughtUpTracker:
 
 
 class TimestampedIngestStream(BinlogStreamParser):
-    """An `BinlogStreamParser` that stamps each batch with its time of receipt.
+    """A parser for the source's binlog stream that stamps each batch of events with the time at
+    which the relay received it.
 
     `clock` returns the Unix time, and the source's clock is `clock_difference` seconds ahead of it.
-    The time is stored only while `is_understood` reports that all members understand the field.
+    The time is stored only while `is_understood` reports that every node's kingbus version knows
+    this field of the Raft log.
     """
 
     def __init__(

@@ -1,7 +1,9 @@
-"""Tracks, in order, the batches of a session that have been proposed but not yet applied.
+"""Tracks, in order, the batches of binlog events that have been proposed to the Raft log but not
+yet applied.
 
-The first batch that is refused or lost ends the session. An applied batch is acknowledged at once,
-by the task that applied it. This module must not depend on how batches are read or cut.
+The first batch that is refused or lost ends the replication connection. When a batch is applied,
+any semi-sync acknowledgement is sent at once. This module must not depend on how events are read or
+grouped.
 """
 
 from collections import deque
@@ -50,7 +52,8 @@ class BatchProposalPipeline:
         """Propose a batch of binlog events to the Raft log without waiting. Return False, with
         nothing changed, if the node cannot do that now.
         """
-        # Record the batch first, because a single-node cluster applies it before the call returns.
+        # Add the batch to the pending list before proposing it to Raft, because a single-node
+        # cluster runs the completion callback before the proposal call returns.
         self._waiting.append((sequence, is_awaited))
         self.under_way += 1
         if self._node.propose_on_fast_path(data, self._handle_proposal_outcome) is not None:
@@ -110,7 +113,9 @@ class BatchProposalPipeline:
         self._failed.set()
 
     async def wait_and_raise_failure(self) -> None:
-        """Wait until a batch is refused or lost, and then raise that error."""
+        """Wait until the Raft log refuses or loses a proposed batch of binlog events, and then
+        raise that error, which ends the replication connection.
+        """
         await self._failed.wait()
         assert self._failure is not None
         raise self._failure

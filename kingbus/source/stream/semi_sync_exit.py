@@ -1,8 +1,10 @@
-"""Ends a semi-sync connection after leadership has moved, without delaying the source's commits.
+"""Closes a former Raft leader's semi-sync connection to the source without delaying the source's
+commits.
 
-One thread of MySQL reads all acknowledgements. It notices a new replica only when its `poll`
-on the known ones returns, which takes a second if they are closed or silent. So the former leader
-keeps waking it until the source ends the connection, as it does once the next leader has connected.
+MySQL's acknowledgement thread notices a new replica only when its `poll` on the known replicas
+returns, which takes a second if they are closed or silent. So the former leader keeps sending empty
+acknowledgements until the source ends the connection, which happens once the new leader has
+connected.
 """
 
 from contextlib import suppress
@@ -20,8 +22,9 @@ ack thread awake. Do not shorten it: a wake-up just before the new leader's dump
 be the last one, and the thread would then sleep for a second.
 """
 HANDOFF_SECONDS_MAX: Final = 1.5
-"""The longest time that a former leader keeps its semi-sync connection open for the next leader's
-sake, since there may be no next leader.
+"""The longest time for which a former Raft leader keeps its semi-sync connection to the source open
+while it waits for the new leader to connect. The limit is needed because no new leader may be
+elected.
 """
 EMPTY_ACKNOWLEDGEMENT: Final = build_ack_packet("", 0)
 """An acknowledgement for a position before every binlog file, which therefore releases no
@@ -40,7 +43,10 @@ class SemiSyncHandoff:
         self._ended.set()
 
     def start_connection_handoff(self, connection: SourceConnection) -> None:
-        """Take over a connection whose dump used semi-sync, and close it soon."""
+        """After a loss of Raft leadership, start a background task that sends empty semi-sync
+        acknowledgements on `connection` and then closes it, so that MySQL notices the new leader's
+        connection without delay.
+        """
         assert self.nursery is not None, "the receiver runs"
         self._ended = trio.Event()
         self.nursery.start_soon(_send_empty_acks_until_closed, connection, self._ended)

@@ -1,9 +1,9 @@
-"""Offers the files of a running node (the donor) to another member, and reads them for that
-recipient.
+"""Lets another cluster node copy this running node's Raft log segment files and RocksDB database.
+This is the sending side of the copy.
 
-Only the database checkpoint, the newest segment and the segments being read are kept open, so
-purges and packing continue to free space. If a segment is purged or packed before it is copied, the
-recipient asks for a new offer.
+Only the RocksDB checkpoint, the newest segment and the segments being read are kept open, so purges
+and compaction continue to free space. If a segment is purged or compacted before it is copied, the
+receiving node asks for a new list of files.
 """
 
 import hashlib
@@ -31,10 +31,9 @@ from kingbus.storage.snapshot_files import read_start_file
 from kingbus.storage.state_store import StateStore
 
 SST_FINGERPRINT_BYTES: Final = 4096
-"""The number of bytes at the end of a RocksDB table file that are read to identify the file.
-
-These bytes hold the table's properties, including the ids of the database and session that wrote
-it.
+"""How many bytes at the end of a RocksDB table (.sst) file are hashed to recognize the file when a
+copy between nodes is resumed. These bytes hold the table's properties, including the ids of the
+database and session that wrote the file.
 """
 
 _database_checkpoint_lock = Lock()
@@ -46,7 +45,8 @@ class FileCopyDonor:
     """
 
     def __init__(self, data_dir: Path, log: LogStore, database: StateStore) -> None:
-        """Take a RocksDB checkpoint, and list in `offer` the files that another node can copy.
+        """Prepare for another node to copy this node's data: take a RocksDB checkpoint, and list
+        its files and the Raft log's segment files in the attribute `offer`.
 
         Raises StaleCopyManifestError if the Raft log is being purged or replaced, and other
         StorageErrors.
@@ -58,8 +58,8 @@ class FileCopyDonor:
         self._lock = Lock()
         self._held: dict[str, int] = {}
         self._reading: list[str] = []
-        """The names of the segment files that are open for the copying node to read, oldest
-        first.
+        """The names of the Raft log segment files that are held open because another node is
+        copying them, in the order in which they were first requested.
         """
         self._pieces: dict[str, OfferedSegment] = {}
         try:
@@ -129,12 +129,14 @@ class FileCopyDonor:
 
     @contextmanager
     def _open_database_checkpoint(self) -> Iterator[StateStore]:
-        """Yield a new checkpoint of the database, and unlink its files after the block."""
+        """Create a RocksDB checkpoint (a consistent copy of the database) in a temporary directory,
+        yield it opened for reading, and delete the directory after the `with` block.
+        """
         path = self._data_dir / CHECKPOINT_DIRECTORY / self._files.random_bytes(8).hex()
         with _database_checkpoint_lock:
             try:
-                # Create the parent directory first, because RocksDB also puts a temporary directory
-                # there.
+                # Create the checkpoint's parent directory first, because RocksDB builds the
+                # checkpoint in a temporary directory next to `path`.
                 path.parent.mkdir(exist_ok=True)
                 with self._database.copy_to(path) as copy:
                     yield copy
@@ -159,10 +161,10 @@ class FileCopyDonor:
         self._held[name] = fd
 
     def read(self, name: str, offset: int, length: int) -> bytes:
-        """Read part of a Raft log segment or RocksDB file for the node that is copying it. The data
-        is not verified here.
+        """Read a byte range of a Raft log segment file or RocksDB file, for another node that is
+        copying the file. The receiving node verifies the data.
 
-        Raises StaleCopyManifestError if the file was purged or rewritten after it was offered, and
+        Raises StaleCopyManifestError if the file was purged or rewritten after the copy began, and
         other StorageErrors.
         """
         with self._lock, translate_os_errors(f"read {name}"):
@@ -178,7 +180,8 @@ class FileCopyDonor:
                 return self._files.pread(self._held[name], length, offset)
             length = max(0, min(length, self._pieces[name].size - offset))
             data = self._files.pread(self._held[name], length, offset)
-        # Pad a truncated file, so that it fails the recipient's verification like any damaged file.
+        # If the segment file is shorter than announced, pad the data with zeros. The node that is
+        # copying the file then detects the damage through its normal checksum verification.
         return data.ljust(length, b"\0")
 
     def check_reported_damage(self, index: int) -> None:
@@ -214,7 +217,9 @@ class FileCopyDonor:
         return sum(each.st_size for each in stats if not each.st_nlink)
 
     def close(self) -> None:
-        """Close the offered files. Calling this method again is harmless."""
+        """Close the files that were held open for another node to copy. Calling this method again
+        is harmless.
+        """
         with self._lock:
             self._pieces = {}
             while self._held:

@@ -1,5 +1,5 @@
-"""The errors that stop a copy of another member's files, one class for each reaction of the
-recipient.
+"""Defines the errors that can occur while this node copies another node's Raft log and database
+files. Each class calls for a different reaction, such as resuming or trying another node.
 """
 
 from collections.abc import Iterator
@@ -35,7 +35,9 @@ class DamagedCopyError(StorageError):
 
 @contextmanager
 def translate_os_errors(action: str) -> Iterator[None]:
-    """Turn an OSError into DiskFullError or StorageError."""
+    """Turn an OSError in the `with` block into DiskFullError if the disk is full, and otherwise
+    into StorageError, with the message "cannot <action>: ...".
+    """
     try:
         yield
     except OSError as error:

@@ -45,11 +45,11 @@ from kingbus.storage.switch import AtomicFileChanges
 def install_copied_files(
     directory: DataDirectory, offer: CopyManifest, *, files: FileSystem | None = None
 ) -> None:
-    """Replace this node's Raft log and database with the files that `Staging` has copied from
-    another node.
+    """Replace this stopped node's Raft log and RocksDB database with the files that were copied
+    from another node into the staging directory.
 
-    This call blocks and raises StorageErrors. After an error, the next opening of the data
-    directory either finds the old files or completes the installation.
+    This call blocks and raises StorageErrors. After an error or a crash, the next opening of the
+    data directory either finds the old files or completes the installation.
     """
     files = files or LocalFileSystem()
     staged = StagedFiles(files, directory.path, offer)
@@ -105,7 +105,9 @@ class _ClosedLog(RaftLogReader):
         active.index, active.file_bytes = replay.index, replay.end
         self._log_start, self._last_index = replay.log_start, replay.index.last_index
         self._set_segments(tuple(found.segments))
-        self._pool.close()  # Keep no file descriptor open.
+        # Close the pool of file descriptors, so that later reads keep no segment file open. This
+        # read-only view of the Raft log needs no cleanup then.
+        self._pool.close()
 
 
 def _plan_file_operations(

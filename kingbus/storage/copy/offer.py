@@ -17,8 +17,8 @@ from kingbus.storage.record import LogStart
 from kingbus.storage.segment import SegmentHeader, segment_name
 
 ROCKSDB_FILE_PATTERN: Final = re.compile(r"CURRENT|MANIFEST-[0-9]+|[0-9]+\.(sst|log)")
-"""Matches the files of a RocksDB checkpoint that are copied. The recipient uses its own OPTIONS
-file.
+"""Matches the names of the RocksDB files that one node copies from another. The OPTIONS file is
+excluded, because the receiving node uses its own options.
 """
 DECODED_OFFER_BYTES_MAX: Final = 32 << 20
 _UINT64_RANGE: Final = range(1 << 64)
@@ -30,8 +30,8 @@ _OFFER_DECODING_ERRORS: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OfferedSegment:
-    """A Raft log segment file of `size` bytes that one node copies from another. Only the entries
-    below the index `stop` are used.
+    """A Raft log segment file of `size` bytes that one node offers to another node for copying.
+    Only the file's entries with an index below `stop` belong to the copy.
     """
 
     header: SegmentHeader
@@ -40,7 +40,7 @@ class OfferedSegment:
 
     @property
     def first_index(self) -> int:
-        """The index of the segment's first entry."""
+        """The index of the first Raft log entry in this segment file."""
         return self.header.first_index
 
     @property
@@ -81,12 +81,16 @@ class CopyManifest:
 
     @property
     def database_bytes(self) -> int:
-        """The total size of the offered RocksDB files."""
+        """The total size in bytes of the RocksDB files that one node offers to another for
+        copying.
+        """
         return sum(each.size for each in self.index_files)
 
     @property
     def total_bytes(self) -> int:
-        """The total size of the offered RocksDB files and Raft log segments."""
+        """The total size in bytes of all files that one node offers to another for copying: RocksDB
+        files and Raft log segments.
+        """
         return self.database_bytes + sum(each.size for each in self.segments)
 
     def last_term_of_segment(self, piece: OfferedSegment) -> int:
@@ -143,9 +147,11 @@ def _decode_offered_segment(header: dict[str, Any], stop: int, size: int) -> Off
 
 
 def _check_fields(record: object) -> None:
-    """Raise ValueError unless each field that JSON has filled has its declared type.
+    """Raise ValueError unless each scalar field of the dataclass `record`, built from another
+    node's JSON, has its declared type, with integers in the unsigned 64-bit range.
 
-    A dataclass accepts anything, so a wrong value would otherwise fail in the middle of the copy.
+    Dataclasses do not check types, so a wrong value would otherwise cause a failure in the middle
+    of copying that node's files.
     """
     record_type: type = type(record)
     for name, kind in _get_scalar_field_types(record_type).items():

@@ -30,13 +30,13 @@ class SegmentCopyPlan:
 def plan_segment_copy(
     offer: CopyManifest, log: RaftLogReader, commit: int, *sources: Sequence[OfferedSegment]
 ) -> SegmentCopyPlan:
-    """Choose which of this node's Raft log segments to keep, and which to take from the node that
-    is being copied (the donor).
+    """Plan this node's Raft log after a copy from another node (the donor): which local segment
+    files to keep, and which segments to take from the donor.
 
-    Each missing entry comes from the first list of segments in `sources` that contains the entry.
-    If the local log contains the donor's last applied entry, the local log is kept to its end.
-    Otherwise it is kept only up to `commit`; none of its entries after the donor's applied entry
-    could ever be committed. Raises UnusableDonorError or StaleCopyManifestError.
+    Each missing entry comes from the first list of segments in `sources` that has the entry. If the
+    local log contains the donor's last applied entry, the whole local log is kept. Otherwise the
+    local log is kept only up to the commit index `commit`. Raises UnusableDonorError if the two
+    logs cannot be combined, and StaleCopyManifestError if no segment has a needed entry.
     """
     start, segments = log.describe_segments()
     first = offer.start.index + 1

@@ -1,12 +1,13 @@
-"""Names the files in a copy's staging directory.
+"""Defines the file names in the staging directory, where files that were copied from another node
+wait to be installed.
 
-A file loses its `.part` suffix once it is durable and, if it is a segment, verified.
-
-offer                    the offer that `state/` belongs to
-complete                 the same, once everything is verified
-state/                   the donor's database
-TAG.part                 the beginning of a segment; the tag is cluster, segment id and form
-TAG.STOP.NAME.segment    a closed segment whose entries before STOP are committed
+A file loses its `.part` suffix once it is synced and, for a Raft log segment, verified. TAG
+consists of the cluster id, the segment id and the format version.
+* `offer`: the other node's list of files, to which `state/` belongs.
+* `complete`: the same list, written once all files are verified.
+* `state/`: the other node's RocksDB database.
+* `TAG.part`: a partly received segment.
+* `TAG.STOP.NAME.segment`: a verified segment whose entries before index STOP are committed.
 """
 
 from contextlib import suppress
@@ -36,7 +37,9 @@ class StagedFiles:
         self.complete = self.path / "complete"
 
     def partial_segment_path(self, piece: OfferedSegment) -> Path:
-        """Return the path of the partial file into which a segment is received."""
+        """Return the temporary `.part` path to which a Raft log segment file is written while it is
+        being copied from another node.
+        """
         header = piece.header
         return (
             self.path / f"{self._cluster_id:x}-{header.segment_id.hex()}-{header.version}"
@@ -44,7 +47,9 @@ class StagedFiles:
         )
 
     def verified_segment_path(self, piece: OfferedSegment) -> Path:
-        """Return the path at which a verified segment waits to be installed."""
+        """Return the path in the staging directory that a Raft log segment file gets once it has
+        been completely copied from another node and verified.
+        """
         return self.partial_segment_path(piece).with_suffix(f".{piece.stop}.{piece.name}")
 
     def list_verified_segments(self) -> list[OfferedSegment]:

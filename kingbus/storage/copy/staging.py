@@ -1,8 +1,9 @@
-"""Receives and verifies a donor's files in a staging directory while the node keeps running.
+"""Receives another node's Raft log segments and RocksDB files into a staging directory and verifies
+them, while this node keeps running.
 
-Segments are fetched oldest first, to stay ahead of the donor's purges. Files that change between
-offers come last: the database, and then the active segment, which costs most to verify. This module
-must not depend on how, or how fast, the bytes are transferred.
+Segments are fetched oldest first, before the sending node can purge them. The files that keep
+changing come last: the database, and then the newest segment, which costs most to verify. This
+module must not depend on how the bytes are transferred.
 """
 
 from collections import deque
@@ -48,21 +49,22 @@ class FileRangeToFetch:
 
 
 class Staging:
-    """Stores and verifies the files that this node copies from another node, as listed in that
-    node's offer.
+    """Receives the files that this node copies from another node into a staging directory, and
+    verifies them.
 
     All methods block and raise StorageErrors; use one thread at a time. After an error the object
-    can only be closed. A new object resumes with the files that are already staged.
+    can only be closed. A new object resumes with the files that were already received.
     """
 
     def __init__(
         self, data_dir: Path, offer: CopyManifest, log: LogStore, *, keys: Keyring | None = None
     ) -> None:
-        """Plan which files to copy from another node, and keep any usable files from earlier
-        attempts.
+        """Plan which of the files in another node's `offer` must be fetched, reusing any files from
+        an earlier, interrupted copy.
 
-        `keys` are all of this node's encryption keys, by default those of its Raft log. Raises
-        UnusableDonorError if this node cannot use the offered files.
+        `keys` are this node's encryption keys, by default those of its Raft log. Raises
+        UnusableDonorError if this node cannot use the offered files, for example for lack of a key
+        or of disk space.
         """
         self._data_dir = data_dir
         self._offer = offer
@@ -182,8 +184,9 @@ class Staging:
         missing = [piece for piece in plan.copied_segments if piece not in kept]
         parts = set(map(staged.partial_segment_path, missing))
         for piece in set(verified) - kept:
-            # Resume fetching this segment, because the sending node was still writing the file
-            # during the earlier attempt and the file has grown.
+            # An earlier copy fetched this Raft log segment while the sending node was still
+            # appending to it. Turn the file back into a partial download, so that only the new
+            # bytes are fetched.
             if (part := staged.partial_segment_path(piece)) in parts:
                 files.rename(staged.verified_segment_path(piece), part)
         useful = {staged.state, staged.offer, *parts, *map(staged.verified_segment_path, kept)}
@@ -247,8 +250,9 @@ class Staging:
             return [FileRangeToFetch(file.name, 0, file.size) for file in untouched]
 
     def write(self, name: str, offset: int, data: bytes) -> None:
-        """Write the next received bytes of the file that is being copied from another node, as
-        requested by `next_range_to_fetch`. Raises DiskFullError if the disk is full.
+        """Store `data`, the next bytes of the file `name` that this node is copying from another
+        node. `name` and `offset` must be those that `next_range_to_fetch` returned. Raises
+        DiskFullError if the disk is full.
         """
         file = self._missing[0]
         assert self._fd is not None and (name, offset) == (file.name, self._offset), (name, offset)
@@ -265,7 +269,9 @@ class Staging:
                 self._sync(file, self._fd)
 
     def close(self) -> None:
-        """Stop receiving, and keep the staged files. Calling this method again is harmless."""
+        """Stop copying from the other node, but keep the received files so that a later copy can
+        resume. Calling this method again is harmless.
+        """
         self._close_file()
         self._log.reserve_temporary_space(0)
 
@@ -282,8 +288,8 @@ class Staging:
     def _open_partial_file(self, file: OfferedSegment | OfferedDatabaseFile) -> int:
         files, path = self._files, self._get_partial_path(file)
         fd = self._fd = files.open(path, create=not path.exists(), write=True)
-        # Look for a footer and cut it off, because the sending node's file may have grown since the
-        # earlier attempt.
+        # If an earlier copy attempt appended an index (footer) to this segment file, resume before
+        # that footer, because the sending node may have added entries there since.
         footer = read_footer(files, fd)
         self._offset = self._synced = min(footer[1] if footer else files.size(fd), file.size)
         self._is_resumed = self._offset > 0
@@ -296,8 +302,9 @@ class Staging:
         try:
             self._files.fsync(fd)
         except OSError:
-            # Delete the partial file, because after a failed fsync its pages can still be read, but
-            # no later sync would write them.
+            # Delete the partly copied file. After a failed fsync, Linux keeps the data readable in
+            # the page cache but never writes it, so a resumed copy would trust bytes that are not
+            # on disk.
             self._files.unlink(self._get_partial_path(file))
             raise
         self._synced = self._offset
@@ -324,8 +331,9 @@ class Staging:
         self._missing.popleft()
 
     def _close_segment(self, piece: OfferedSegment, fd: int) -> None:
-        """Verify every record of a received segment and write its footer, so that no later scan is
-        needed.
+        """Verify every record of a Raft log segment file that was copied from another node, and
+        append the index of entry offsets so that the file need not be scanned again. Raises
+        DamagedCopyError if the file is damaged or incomplete.
         """
         files, last = self._files, piece.stop - 1
         replay = SegmentScanner(files, fd, self._get_partial_path(piece), piece.header).run()
@@ -346,8 +354,9 @@ class Staging:
         files.truncate(fd, write_all(files, fd, [footer], replay.end))
 
     def _find_records_end_offset(self, piece: OfferedSegment, fd: int) -> int:
-        """Return the offset at which a closed segment's records end, or 0 if that is not recorded
-        anywhere.
+        """Return the file offset at which the records of a copied Raft log segment should end,
+        according to the next segment's header or the file's own footer. Returns 0 if neither is
+        available.
         """
         for after in () if piece.header.packed else self._offer.segments:
             if after.header.previous_sequence == piece.header.sequence:

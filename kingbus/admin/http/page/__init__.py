@@ -1,10 +1,6 @@
-"""The page for people at `/`: its files, and the data that it shows.
+"""The cluster's status web page at `/`.
 
-| module | contains |
-|---|---|
-| `routes` | the files, and the stream of data |
-| `live` | the data, collected once for all viewers |
-| `headline`, `replica_rows`, `events`, `reach` | parts of it |
-
-The browser starts at `page.js`, which names its modules.
+`routes` serves the static files and the data stream. `live` collects the data once for all
+browsers, using `headline`, `replica_rows`, `events` and `reach` for the sections of the page. The
+browser's entry point is `page.js`.
 """

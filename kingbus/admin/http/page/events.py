@@ -1,6 +1,7 @@
-"""Pure functions that turn the newest journal and audit lines into sentences for the web page.
+"""Pure functions that turn recent cluster events and audit log entries into sentences for the
+status web page.
 
-A change is described by the summary of its route, so a new route needs nothing here.
+An audited request is described with its API route's summary, so a new route needs no change here.
 """
 
 import re
@@ -30,12 +31,12 @@ _PROMOTION_SUBJECT_PATTERN: Final = re.compile(
 _OLD_SOURCE_SUBJECT_PATTERN: Final = re.compile(
     r"former-source (?P<address>\S+)(?: (?P<channel>.+))?"
 )
-"""This pattern matches the subject of a journal line about a former source, as
-`kingbus.admin.journal.failovers` writes it.
+"""Matches the subject `former-source ADDRESS [CHANNEL]` of an event journal entry about a server
+that was the source before a failover.
 """
 _ROUTINE_REPORT_AUDIT_ACTION: Final = "PUT /instances/sighting"
-"""The audit log action with which commands and automatic failover report each server that they log
-in to. It is routine, so the status page hides it; `kingbus audit` still shows it.
+"""The audited request with which commands and automatic failover report a database server's start
+time and settings. It is so frequent that the status page hides it; `kingbus audit` still shows it.
 """
 _PAST_TENSE_BY_VERB: Final = {
     "add": "added",
@@ -63,8 +64,8 @@ _PAST_TENSE_BY_VERB: Final = {
 "ana removed a member". For any other verb the page writes "ana told kingbus to ...".
 """
 _OBJECT_NAME_FIELDS: Final = ("name", "to", "address", "mysql_addr", "mysql_addrs", "uuid", "id")
-"""The request fields that name what a request is about. The status page shows the first of them
-that the body has.
+"""The request body fields that identify the target of an admin request, such as a user's name. The
+status page shows the first of these fields that is set.
 """
 _ANONYMOUS_CALLER_LABELS: Final = {
     ADMIN_TOKEN_CALLER.name: "somebody with the admin token",
@@ -95,7 +96,9 @@ def merge_recent_events(
     journal: Sequence[replies.JournalData],
     summaries: Mapping[str, str],
 ) -> list[Event]:
-    """Merge recent audit lines and journal entries into one list of events, newest first."""
+    """Merge the latest audit log entries and cluster events into the status page's list of recent
+    events, newest first.
+    """
     events = [
         Event(
             time=each.time,
@@ -110,11 +113,11 @@ def merge_recent_events(
 
 
 def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:
-    """Select the journal lines about the last promotion and its old source for the web page, oldest
-    first.
+    """Build the status page's timeline of the last failover: the event journal entries about the
+    latest promotion and the replaced source, oldest first.
 
-    The lines are taken from the whole journal, because later events soon push them out of the
-    page's list of recent events.
+    The whole journal is searched, because newer events soon push these entries out of the page's
+    list of recent events.
     """
     lines = [each for each in journal if each.kind == KIND_SOURCE]
     promotions = {
@@ -168,11 +171,13 @@ def _audit_line_to_sentence(line: replies.AuditData, summaries: Mapping[str, str
 
 
 def _action_verb_phrases(line: replies.AuditData, summary: str | None) -> tuple[str, str]:
-    """Describe the requested action twice: in the infinitive and in the past tense."""
+    """Describe an audited request as two verb phrases, such as ("add a member", "added a member"),
+    for sentences on the status page.
+    """
     if line.action == "join":
         return "add a member", "added a member"
-    # Show the action verbatim if it has no summary, because it is an SQL statement or a route of a
-    # later kingbus version.
+    # Show the audited action verbatim if no API route describes it. It is then an SQL statement, or
+    # a route of a newer kingbus version.
     if summary is None:
         return f"run {line.action}", f"ran {line.action}"
     verb, _, rest = summary.replace("this node", line.node).partition(" ")

@@ -30,8 +30,9 @@ class Headline(TypedDict):
 
 
 def build_headline(verdict: Verdict, sites: Sequence[ChannelServersSummary]) -> Headline:
-    """Build the status page's headline. It shows the cluster's health verdict if that is not OK,
-    and otherwise a recent failover, lost protection, or a database server with a problem.
+    """Build the status page's headline. If the cluster's health is not OK, show that. Otherwise
+    show any recent failover, commits that semi-sync no longer protects, unready automatic failover,
+    or unhealthy database server.
     """
     failovers = [
         _prefix_with_channel(site, text) for site in sites if (text := site["recent_failover"])

@@ -26,8 +26,8 @@ from kingbus.texts import quote_shell_word
 
 PAGE_REFRESH_SECONDS: Final = 1.0
 REPLICAS_COLLECTED_PER_SECOND: Final = 400
-"""The status page's data is refreshed at most once per (number of replicas / this value) seconds,
-so that many replicas do not make the page expensive.
+"""Slows the status page's refresh in large clusters: the pause between refreshes grows by one
+second for this many replicas, up to `PAGE_REFRESH_SECONDS_MAX`.
 """
 PAGE_REFRESH_SECONDS_MAX: Final = 10.0
 _LIVE_SOURCE_STATUS_FIELDS: Final = (
@@ -92,8 +92,8 @@ class LivePageData:
         self._good_until = trio.current_time() + min(pause, PAGE_REFRESH_SECONDS_MAX)
 
     def _collect_history_data(self, samples: Sequence[ThroughputAndLagSample]) -> dict[str, Any]:
-        """Collect the recent events, the charts' data, and how far back the logs and the archive
-        reach.
+        """Collect the status page's historical data: recent events, the last failover's timeline,
+        throughput and lag samples, and the oldest stored and archived binlog files.
         """
         operations = self._operations
         names = operations.channels.names()

@@ -27,8 +27,8 @@ def log_file_range(channel: Channel) -> Reach | None:
 
 
 def archive_file_range(channel: Channel) -> Reach | None:
-    """Return how far back the archive reaches, or None if there is no archive or no archived
-    file.
+    """Return the oldest archived binlog file and the number of archived files, for the status page.
+    Return None if there is no archive or it is empty.
     """
     files = channel.archive.files() if channel.archive is not None else []
     return _build_file_range(files[0].row, len(files)) if files else None

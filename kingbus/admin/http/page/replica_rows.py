@@ -1,6 +1,4 @@
-"""Pure functions that build the rows of the page's table of replicas, both attached and
-disconnected.
-"""
+"""Pure functions that build the status web page's table of connected and disconnected replicas."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NotRequired, TypedDict
@@ -18,10 +16,11 @@ from kingbus.state.identity import derive_server_identity
 
 
 class Row(TypedDict):
-    """One replica in the page's table. `state` is attached, lagging, away, cut off or refused.
+    """One row of the status page's table of replicas. `state` is `attached` (connected), `lagging`,
+    `away` (disconnected), `cut off` (needs purged binlog files) or `refused`.
 
-    `severity` is that of the replica's worst problem, and is empty if there is none. Only an
-    attached replica has a `node`.
+    `severity` is that of the replica's worst problem, or empty. `node` is present only while the
+    replica is connected.
     """
 
     name: str
@@ -31,9 +30,7 @@ class Row(TypedDict):
     severity: str
     seconds_until_cut_off: int | None
     instance: NotRequired[str]
-    """The replica's address in the cluster's record of database servers, if the replica is recorded
-    there.
-    """
+    """The replica's own host:port, present only if the cluster tracks this server for failover."""
     node: NotRequired[str]
     server_id: NotRequired[int]
     lag_seconds: NotRequired[float | None]

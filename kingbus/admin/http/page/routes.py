@@ -1,8 +1,8 @@
-"""The page's routes: static files, which anybody may load, and `/live` with the data.
+"""The routes of the status web page: its static files, which need no credentials, and `/live`,
+which streams the page's data as server-sent events.
 
-`/live` sends server-sent events. A browser's own client for these cannot send a token, so the page
-reads them itself. A stream ends after some minutes, and the page opens the next one, so that no
-dead connection stays open.
+The page parses that stream itself, because a browser's EventSource cannot send a token. Each stream
+ends after a few minutes and the page reconnects, so that dead connections do not accumulate.
 """
 
 import json

@@ -1,6 +1,7 @@
-"""Matches the columns of old row images with the current columns, across schema changes.
+"""Matches the columns of old binlog row images with a table's current columns, when ALTER TABLE has
+changed the table in between.
 
-`matching` makes the decision, using `places` for the column order and `former_types` for the types.
-`widening` rewrites literals for a wider type, and `ambiguous_values` finds the values whose meaning
-depends on details that the log lacks.
+`matching` is the entry point. `places` finds the former column order, and `former_types` the former
+column types. `widening` rewrites old values for a widened type, and `ambiguous_values` detects
+values that cannot be decoded because the binlog lacks their signedness or character set.
 """

@@ -1,5 +1,5 @@
-"""Reconstructs a column's former type, and decides whether a change of type preserved its
-values.
+"""Reconstructs the type that a column had before an ALTER TABLE, and decides whether the change of
+type preserved the stored values.
 """
 
 from collections.abc import Sequence
@@ -94,8 +94,9 @@ def definition_from_table_map(column: Column, like: ColumnDefinition) -> ColumnD
 
 
 def definition_from_ddl(spec: ColumnSpec, now: ColumnDefinition) -> ColumnDefinition:
-    """Build a column definition from a DDL statement's column, by default in the current character
-    set.
+    """Convert a column that was parsed from CREATE TABLE or ALTER TABLE (`spec`) into a full column
+    definition. If the statement names no character set, use that of the column's current definition
+    `now`.
     """
     word, charset = spec.type, spec.charset or now.charset
     if word == "json" and not now.mysql_version:
@@ -121,7 +122,10 @@ def definition_from_ddl(spec: ColumnSpec, now: ColumnDefinition) -> ColumnDefini
 
 
 def correct_charset_by_width(specified: ColumnDefinition, column: Column) -> ColumnDefinition:
-    """Correct the assumed character set of a CHAR or VARCHAR by its logged size in bytes."""
+    """Check the character set assumed for a CHAR or VARCHAR column against the byte length in the
+    table map event. Return the definition with utf8mb3 if only that fits an assumed utf8mb4, or
+    with "unknown" for any other mismatch.
+    """
     octets = definition_from_table_map(column, specified).max_length_bytes
     if specified.charset == "utf8mb4" and 4 * octets == 3 * specified.max_length_bytes:
         return replace(specified, charset="utf8mb3")
@@ -138,8 +142,8 @@ def is_wider_integer(old: ColumnDefinition, new: ColumnDefinition) -> bool:
 
 
 def value_loss_reason(old: ColumnDefinition, new: ColumnDefinition) -> str:
-    """Return why a change of type may have altered values, or an empty string if it preserved
-    all.
+    """Return why changing a column's type from `old` to `new` may have altered stored values, such
+    as "was narrowed". Return "" if the change preserves every value.
     """
     if new.is_unsigned and not old.is_unsigned:
         return "was made unsigned"

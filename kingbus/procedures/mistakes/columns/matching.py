@@ -55,7 +55,9 @@ _IMPLICIT_DEFAULTS_BY_TYPE: Final = {
     "date": "'0000-00-00'",
     "datetime": _ZERO_TIME,
 }
-"""By type, the value that existing rows get in a new NOT NULL column without a default."""
+"""For each column type, the SQL literal that MySQL stores in existing rows when ALTER TABLE adds a
+NOT NULL column without a DEFAULT.
+"""
 _DROP_INDEX_PATTERN: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|CONSTRAINT)\b")
 
 
@@ -65,13 +67,12 @@ def map_columns(
     defined: Sequence[ColumnDefinition],
     only: Collection[str] = (),
 ) -> ColumnMap:
-    """Match the columns of an old table map event with the table's current columns, across the DDL
-    statements in between.
+    """Work out which current column of a table corresponds to each column of the old table map
+    event `mapped`, so that row events from before an ALTER TABLE can be decoded.
 
-    `mapped` is the table map, `course` holds the DDL statements, and `defined` is the current
-    definition. If `only` is given, all other current columns are treated as dropped, so uncertainty
-    about them is ignored. Raises TableAlteredError, or NotReproducibleInSqlError for an unsupported
-    type.
+    `course` holds the table's DDL since the event, and `defined` is the current definition. If
+    `only` names columns, all other columns are treated as dropped and need not be matched with
+    certainty. Raises TableAlteredError, or NotReproducibleInSqlError for an unsupported type.
     """
     if course.row_change_reasons:
         raise TableAlteredError(f"{mapped.schema}.{mapped.name} {course.row_change_reasons[0]}")
@@ -217,10 +218,11 @@ class _ColumnMatcher:
                 yield from ((columns, order) for order in orders)
 
     def _may_have_had_columns(self, count: int) -> bool:
-        """Tell whether the table may have had `count` visible columns when the table map was
-        logged.
+        """Tell whether the table may have had `count` user-defined columns when the table map event
+        was logged.
 
-        Any further logged columns must be the hidden columns of indexes.
+        If the event lists more columns, the extra columns must be hidden columns that the server
+        created for indexes.
         """
         extra, steps = len(self._mapped.columns) - count, self._course.steps
         hidden = len(self._defined) - len(self._places)
@@ -273,7 +275,8 @@ class _ColumnMatcher:
                 ):
                     column.definitions_by_statement.append((self._conversions[-1], spec))
             elif not is_redefined:
-                # Converting the character set keeps the numbers of ENUM and SET members.
+                # Decode this ENUM or SET column as usual, because ALTER TABLE ... CONVERT TO
+                # CHARACTER SET does not change the stored member numbers.
                 return definition_from_table_map(logged, now)
         if not column.definitions_by_statement:
             return self._unmodified_column_definition(column, logged)
@@ -341,11 +344,11 @@ class _ColumnMatcher:
     def _find_lost_value_patterns(
         self, column: ColumnHistory, then: ColumnDefinition, logged: Column
     ) -> Iterator[tuple[LoggedDdlStatement, str, str]]:
-        """Yield the DDL statements that may have altered only certain values of a column, such as
-        the negative values of a column that became unsigned.
+        """Yield each ALTER TABLE that may have changed only some values of a column, such as the
+        negative values of a column that became unsigned.
 
-        Each statement comes with a pattern that matches the literals of those values, and with a
-        reason.
+        Each result holds the statement, a regular expression for the SQL literals of the affected
+        values, and the reason for an error message.
         """
         known = self._course.known_initial_columns.get(column.old_name.lower())
         for step, spec in column.definitions_by_statement:
@@ -379,8 +382,9 @@ class _ColumnMatcher:
             self._current_definition(column),
             self._course.known_initial_columns.get(column.old_name.lower()),
         )
-        # Examine only the column's first redefinition, because the signs and ENUM members of later
-        # definitions are compared with that definition.
+        # Only the first ALTER TABLE that redefined the column can have started from an unknown
+        # signedness or unknown ENUM members. Later redefinitions start from a definition that the
+        # binlog shows.
         steps = [column.definitions_by_statement[0][0]]
         lacking: list[UnloggedColumnAttribute] = []
         if now.type in ENUM_AND_SET_TYPES:
@@ -421,8 +425,9 @@ class _ColumnMatcher:
         return of_table or any(spec.charset for _, spec in column.definitions_by_statement)
 
     def _record_added_value(self, column: ColumnHistory) -> None:
-        """Record the value that existing rows got in an added column, which is its default at the
-        time.
+        """Work out the value that ALTER TABLE ... ADD COLUMN stored in the existing rows, which is
+        the column's default at that time. Save the value in the resulting column map, or else the
+        reason why the value is unknown.
         """
         now, (step, spec) = self._current_definition(column), column.definitions_by_statement[0]
         value, is_modified = spec.default, len(column.definitions_by_statement) > 1
@@ -471,8 +476,9 @@ def _added_columns_are_last(columns: Sequence[ColumnHistory]) -> bool:
 
 
 def _default_may_be_rounded(value: str, then: ColumnDefinition, now: ColumnDefinition) -> bool:
-    """Tell whether a constant may have a different value in the current type than in the former
-    type.
+    """Tell whether a column's former type `then` may have rounded, padded or trimmed the DEFAULT
+    constant `value`, so that existing rows hold a different value than the current type `now` would
+    store.
     """
     if then.type in STRING_COLUMN_TYPES | ENUM_AND_SET_TYPES:
         return then.type != now.type and (then.type == "binary" or value.endswith((" '", "20'")))

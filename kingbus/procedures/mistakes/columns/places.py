@@ -1,7 +1,7 @@
-"""Finds the positions of columns in a table map that has no column names.
+"""Works out a table's former column order from an old table map event that has no column names.
 
-Columns that no statement moved or dropped are still in their former order. The other columns may
-have been anywhere, so every arrangement that the logged types allow is considered.
+Columns that no ALTER TABLE has moved or dropped are still in their former order. Moved or dropped
+columns may have been anywhere, so every position that fits the logged column types is tried.
 """
 
 from collections import defaultdict
@@ -20,9 +20,9 @@ ColumnOrder: TypeAlias = tuple[ColumnHistory | None, ...]
 been dropped since, or whose values are not needed.
 """
 _ColumnSearchState: TypeAlias = tuple[int, frozenset[ColumnHistory], int]
-"""A state in the search for a table's former column order. It consists of the number of unmoved
-columns that have a position, the moved columns that still need a position, and the number of
-dropped columns that still need a position.
+"""A state of the search that assigns a table's columns to their positions in an old table map
+event. The tuple holds the number of never-moved columns assigned so far, the columns moved by ALTER
+TABLE that are still unassigned, and the number of dropped columns still unassigned.
 """
 
 

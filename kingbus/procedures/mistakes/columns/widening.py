@@ -24,8 +24,9 @@ _NUMBER_LITERAL_PATTERN: Final = re.compile(r"'?(-?\d+(?:\.\d+)?)'?")
 def make_literal_converter(
     then: ColumnDefinition, now: ColumnDefinition
 ) -> Callable[[str], str] | None:
-    """Return a function that rewrites a non-NULL literal for the new type, or None if none is
-    needed.
+    """Return a function that rewrites a non-NULL SQL literal of the column's former type `then` for
+    its current type `now`, such as 1.50 to 1.5000 for a wider DECIMAL. Return None if the literals
+    need no rewriting.
     """
     if now.type == "decimal" and now.scale and then.scale != now.scale:
         return partial(_pad_fraction_digits, now.scale)
@@ -39,9 +40,10 @@ def make_literal_converter(
 
 
 def constant_to_row_literal(constant: str, column: ColumnDefinition) -> str:
-    """Convert an SQL constant to the literal that a row image would have for it.
+    """Convert an SQL constant, such as a column's DEFAULT, to the literal that decoding a row event
+    would produce for that value; an ENUM member becomes its number, for example.
 
-    Return an empty string if only a server could do the conversion.
+    Return "" if only a database server could do the conversion.
     """
     number = _NUMBER_LITERAL_PATTERN.fullmatch({"TRUE": "1", "FALSE": "0"}.get(constant, constant))
     is_text = constant.startswith("'")

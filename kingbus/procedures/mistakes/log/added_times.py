@@ -1,6 +1,7 @@
-"""Computes the time values that existing rows got in added columns.
+"""Computes the value that existing rows received when ALTER TABLE added a DATETIME or TIMESTAMP
+column, for example with DEFAULT CURRENT_TIMESTAMP.
 
-These values depend on the timestamp and the time zone of the ALTER TABLE.
+The value depends on the logged start time and session time zone of the ALTER TABLE.
 """
 
 from collections.abc import Iterator
@@ -30,8 +31,9 @@ def added_time_column_values(
         query = timeline.ddl[step.history_position].query
         assert query is not None
         zone = f"_latin1 X'{query.time_zone.hex()}'" if query.time_zone else "@@GLOBAL.time_zone"
-        # Find out whether an online schema change added the column. Each row then has the time at
-        # which it was copied, and not the time of the ALTER TABLE.
+        # Check whether an online schema change tool added the column to a copy of the table. With
+        # DEFAULT CURRENT_TIMESTAMP, each row then holds the time at which the row was copied, not
+        # the time of the ALTER TABLE.
         is_copied = any(map(step.statement.may_change_table, course.shadow_table_names))
         if (
             spec.defaults_to_current_timestamp

@@ -28,8 +28,8 @@ _CREATE_OLD_KEY_INDEX_SQL: Final = "CREATE INDEX IF NOT EXISTS o ON r (old)"
 
 
 class LaterRowChange(NamedTuple):
-    """The before-image and after-image of a row change that a later transaction made. The undo does
-    not revert that transaction.
+    """The before-image and after-image of a row that was changed by a transaction which `kingbus
+    recover undo` does not revert, logged after the first transaction that it does revert.
     """
 
     before: RowImage
@@ -52,8 +52,8 @@ class LaterRowOutcome(IntEnum):
     """
 
     LEFT = 0
-    """Later transactions did not change the row, or changed only columns that the undo does not
-    restore.
+    """Since the transactions to undo, nobody has changed the row, or only columns that the undo
+    does not restore have changed.
     """
     REWRITTEN = 1
     """A later transaction changed the row again. Even if the row now has the values that the
@@ -83,8 +83,9 @@ class NetRowChange(NamedTuple):
     transactions to undo, so that the row cannot be restored safely.
     """
     is_key_taken_over: bool = False
-    """Whether another row has taken this row's primary key, in which case the undo must compare all
-    columns instead of only the changed columns.
+    """Whether the transactions to undo gave this row's primary key value to a different row. The
+    after-image then describes that other row, so the undo must compare all columns instead of only
+    the changed columns.
     """
     duplicate_count: int = 1
     """In a table without a unique key, how many identical rows were added or removed. Each of those
@@ -96,12 +97,12 @@ class NetRowChange(NamedTuple):
     """
     fate: int = LaterRowOutcome.LEFT
     is_in_key_swap_group: bool = False
-    """Whether the row may belong to a group of rows that took each other's keys. Such a group must
-    be undone completely or not at all.
+    """Whether the transactions to undo may have passed primary key values between this row and
+    other rows, as in a swap. Such rows must be restored all together or not at all.
     """
     has_other_columns_updated: bool = False
-    """Whether later transactions updated columns of this row that the undo does not restore,
-    perhaps based on the wrong values.
+    """Whether a later transaction updated other columns of this row than the undo restores. The new
+    values may have been computed from the wrong values that the undo is reverting.
     """
 
 
@@ -111,7 +112,9 @@ def complete_after_image(before: RowImage, after: RowImage) -> RowImage:
 
 
 def row_changes_of_event(rows: EventRowImages) -> Iterator[RowImagePair]:
-    """Yield each row of an event before and after its change."""
+    """Yield a (before-image, after-image) pair for each row of a decoded row event. The
+    before-image of an INSERT and the after-image of a DELETE are empty.
+    """
     for before, after in zip_longest(rows.before, rows.after, fillvalue=RowImage()):
         yield before, complete_after_image(before, after) if before and after else after
 
@@ -119,10 +122,11 @@ def row_changes_of_event(rows: EventRowImages) -> Iterator[RowImagePair]:
 def merge_into_net_change(
     change: NetRowChange, step: RowImagePair, clocks: Collection[int]
 ) -> NetRowChange:
-    """Merge one more change of a row into the row's net change so far, and return the new net
-    change.
+    """Combine a row's net change so far (`change`) with the row's next before-image and after-image
+    (`step`), and return the change from the first before-image to the latest after-image.
 
-    `clocks` lists the indexes of the timestamp columns that every update sets.
+    `clocks` holds the indexes of columns such as updated_at, which every update sets and which
+    therefore cause no conflict.
     """
     before, after = step
     former, is_broken = list(change.before_image), change.has_interleaved_change
@@ -132,8 +136,9 @@ def merge_into_net_change(
                 # Another transaction wrote this value between two of the transactions to undo, so
                 # the undo keeps the value.
                 former[at] = found
-            # Report a conflict only if an earlier value is known, which is not the case for a
-            # column that was added since.
+            # The column's value differs from the value that the previous transaction to undo left,
+            # so another transaction changed it in between. An empty `left` is no conflict: the
+            # column did not exist yet.
             elif left:
                 is_broken = True
     after = [new or old for new, old in zip(after, change.after_image, strict=False)]
@@ -147,8 +152,11 @@ def merge_into_net_change(
 
 
 def columns_to_verify(change: NetRowChange, clocks: Collection[int]) -> set[int]:
-    """Return the indexes of the columns that must be unchanged since the transactions to undo, for
-    the undo of this row to be safe.
+    """Return the indexes of the columns that must still hold the values written by the transactions
+    to undo, or else restoring this row would overwrite a later change.
+
+    For an UPDATE these are the changed columns, without the updated_at-style columns in `clocks` if
+    any other column changed.
     """
     if change.is_key_taken_over or not change.before_image:
         return set(range(len(change.after_image)))
@@ -157,14 +165,18 @@ def columns_to_verify(change: NetRowChange, clocks: Collection[int]) -> set[int]
 
 
 def _row_images_agree(one: RowImage, other: RowImage, columns: Collection[int] = ()) -> bool:
-    """Tell whether two images agree in `columns`, or in all columns, ignoring values not logged."""
+    """Tell whether two row images have equal values at the indexes `columns`, or at all indexes if
+    none are given. Values that the binlog omits are ignored.
+    """
     if not (one and other):
         return one == other
     return all(one[at] == other[at] for at in columns or range(len(one)) if one[at] and other[at])
 
 
 class KeyedRowTracker:
-    """Follows the rows of a table by their key columns, even when the key values change."""
+    """Computes each row's net change from a table's row events. Rows are identified by their
+    primary or unique key, and are tracked through updates that change the key.
+    """
 
     def __init__(self, key: Sequence[int], clocks: Collection[int] = ()) -> None:
         self.is_entangled = False
@@ -193,8 +205,9 @@ class KeyedRowTracker:
             for kind, run in groupby(steps, type):
                 is_later = issubclass(kind, LaterRowChange)
                 if is_later and not self._has_later:
-                    # Build the SQLite indexes only when the first later change arrives, which is
-                    # faster than maintaining them from the start.
+                    # Create the SQLite indexes only at the first row change of a transaction that
+                    # is not being undone, because only such changes need them. That is faster than
+                    # maintaining the indexes from the start.
                     self._has_later = True
                     rows.execute(_CREATE_OLD_KEY_INDEX_SQL)
                     rows.execute("CREATE INDEX IF NOT EXISTS n ON r (now) WHERE now IS NOT NULL")
@@ -202,8 +215,9 @@ class KeyedRowTracker:
                 for step in run:
                     take(rows, step)
             rows.execute(_CREATE_OLD_KEY_INDEX_SQL)
-            # If several rows once had the same key, mark all but the newest as conflicting, because
-            # only one row can get the key back.
+            # If the transactions to undo removed the same primary key value from several rows in
+            # turn, mark all but the newest row as conflicting, because the undo can give the key
+            # back to only one row.
             rows.execute(
                 "UPDATE r SET broken = 1 WHERE EXISTS"
                 " (SELECT 1 FROM r s WHERE s.old = r.old AND s.rowid > r.rowid)"
@@ -229,8 +243,9 @@ class KeyedRowTracker:
             )
             change = merge_into_net_change(so_far, step, self._clocks)
         if self._has_later or (new and new != old):
-            # Mark any other row that is tracked under this key as conflicting, because another
-            # transaction must have removed that row.
+            # If another tracked row is still listed under this primary key value, mark that row as
+            # conflicting. A key is unique, so a transaction that is not being undone must have
+            # removed that row.
             for key in {old, new}:
                 rows.execute(
                     "UPDATE r SET new = NULL, now = NULLIF(now, new), broken = 1"
@@ -246,12 +261,14 @@ class KeyedRowTracker:
         )
 
     def _record_later_change(self, rows: sqlite3.Connection, step: RowImagePair) -> None:
-        """Record how a row change by a later transaction affects the rows that the undo restores.
+        """Apply a row change from a transaction that is not being undone to the SQLite table
+        `rows`, marking any row to be restored that the change rewrote or gave a new primary key.
 
-        A different row that has used a deleted row's key only temporarily does not block the undo.
+        A new row that only temporarily reused a deleted row's key does not block the undo.
         """
         start, end = map(self._key_of, step)
-        # Avoid IN where possible: SQLite builds a table for it, which takes longer than the search.
+        # Use `=` instead of IN when only one key value is searched, because SQLite builds a
+        # temporary table for IN, which takes longer than the search itself.
         keys = "= ?2" if start in {end, None} else "IN (?1, ?2)"
         for number, old, new, now, former, left in rows.execute(
             "SELECT rowid, old, new, now, former, latter FROM r"  # noqa: S608
@@ -270,12 +287,12 @@ class KeyedRowTracker:
                 self.reused = self.reused or start.replace("\t", ", ")
             if now and now == start:
                 key, is_hit = end, not is_left or end != start
-            # A later change gave the tracked row's key to another row, so a cascade must have
-            # removed the tracked row without logging it.
+            # A later transaction gave this row's primary key value to another row. This row must
+            # therefore have been deleted by a foreign key cascade, which the binlog does not show.
             elif now and now == end:
                 key, is_hit = None, True
-            # Check whether the later change restored the row's former values, as an earlier undo
-            # would.
+            # Check whether the later transaction has already put back the values that the row had
+            # before the transactions to undo, as a previous `kingbus recover undo` would.
             else:
                 key, is_hit = now, bool(old) and _row_images_agree(change.before_image, step[1])
             if is_hit:
@@ -326,9 +343,10 @@ class KeyedRowTracker:
 
 
 def net_changes_without_key(steps: Iterable[RowImagePair]) -> Iterator[NetRowChange]:
-    """Yield the net changes of a table without a key, as rows that were added or removed.
+    """Reduce the row changes of a table without a unique key to the rows that were added or removed
+    overall, and yield one change for each.
 
-    Such a row is identified by all of its values.
+    Rows are identified by all of their values, so an UPDATE counts as one removal and one addition.
     """
     with closing(open_temporary_sqlite()) as rows:
         rows.execute("CREATE TABLE r (digest UNIQUE, added, image, fate)")
@@ -347,7 +365,12 @@ def net_changes_without_key(steps: Iterable[RowImagePair]) -> Iterator[NetRowCha
 
 
 def _count_keyless_row(rows: sqlite3.Connection, step: RowImagePair, added: int, text: str) -> None:
-    """Count one row image of a table without a key as added (`added` is 1) or removed (-1)."""
+    """For a table without a unique key, record in the SQLite database `rows` that the row image
+    `text` was added (`added` is 1) or removed (-1).
+
+    Transactions to undo adjust the row's count, whereas later transactions only mark the row as
+    changed since.
+    """
     digest = hashlib.sha256(text.encode()).digest()
     if not isinstance(step, LaterRowChange):
         rows.execute(

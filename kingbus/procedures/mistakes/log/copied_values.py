@@ -17,10 +17,11 @@ _AFTER_CLAUSE_PATTERN: Final = re.compile(r"(?i)\bAFTER\s+[`\w]+")
 def find_computed_column_sources(
     course: SchemaHistory, present: list[str]
 ) -> Iterator[tuple[str, str]]:
-    """Yield each column from which an added column may have been computed, with a refusal message.
+    """Find columns that ALTER TABLE added with a DEFAULT or generation expression, and yield each
+    column that the expression mentions, with the message for refusing an undo of that column.
 
-    The names are the current names in lower case, or "" for a dropped column. `present` lists the
-    current columns except generated columns.
+    Each yielded name is the current name in lower case, or "" for a dropped column. `present` lists
+    the table's current non-generated columns.
     """
     columns = trace_column_changes(course.steps)
     names = [(name, name) for name in present]

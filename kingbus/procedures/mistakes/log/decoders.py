@@ -1,4 +1,6 @@
-"""Creates and caches a row decoder for each table map that an undo reads."""
+"""Creates and caches the decoders that `kingbus recover undo` uses to turn binlog row events into
+SQL literals, one decoder for each distinct table map event.
+"""
 
 from collections.abc import Mapping, Sequence
 
@@ -26,8 +28,9 @@ class RowDecoderCache:
         is_mariadb: bool,
     ) -> None:
         self.only: dict[Table, tuple[str, ...]] = {}
-        """For tables with columns that later DDL has made uncertain, the only columns to decode.
-        All other columns are missing from the row images.
+        """For each table in which a later ALTER TABLE makes some columns of old row events
+        impossible to decode reliably, the names of the columns to decode. The other columns are
+        left out of the row images.
         """
         self.timeline = timeline or DdlTimeline()
         self._columns = columns
@@ -37,10 +40,12 @@ class RowDecoderCache:
     def decoder_for_table_map(
         self, table: Table, table_map: bytes, point: int = 0, only: tuple[str, ...] = ()
     ) -> ExactTable:
-        """Return the cached decoder for a table map.
+        """Return a decoder for the row events that follow the table map event `table_map`, creating
+        and caching the decoder if necessary.
 
-        `table` is the table's current name, and `only` is passed to `map_columns`. Raises
-        NotReproducibleInSqlError and MalformedEventError.
+        `table` is the table's current name, `point` is the number of known DDL statements before
+        the event, and `only` limits decoding to those columns. Raises NotReproducibleInSqlError and
+        MalformedEventError.
         """
         only = only or self.only.get(table, ())
         # Leave the event header out of the cache key, because the header differs even between equal

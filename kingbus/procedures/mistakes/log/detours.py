@@ -1,9 +1,9 @@
-"""Finds later statements that may have changed tables indirectly, through views, triggers or
-functions.
+"""For `kingbus recover undo`, finds later statement-format binlog events that may have changed a
+table indirectly, through a view, trigger or stored function.
 
-Only the server knows which names are views, have triggers, or are functions that write. The server
-shows only the present state, so an object that was dropped or replaced after its use is assumed to
-have changed any table.
+The database server is asked which names are views, have triggers, or are functions that write. The
+server knows only its present objects, so a statement that used an object which has since been
+dropped or replaced is assumed to have changed any table.
 """
 
 from collections.abc import Iterable, Iterator
@@ -15,11 +15,11 @@ from kingbus.statements.statement import ALL_TABLES, DDL, Statement, Table
 
 
 class IndirectWriteDetector:
-    """Collects the tables and functions that later SQL statements use, to find writes through
-    views, triggers and stored functions. Call `record_statement` in binlog order.
+    """Detects logged SQL statements that may have changed tables through views, triggers or stored
+    functions, which an undo could not see in row events. Call `record_statement` in binlog order.
 
-    Each name is stored with the position of its last use, counted as the number of transactions to
-    undo that precede the use.
+    For each table or function that a statement uses, the detector stores how many of the
+    transactions to undo preceded the last use.
     """
 
     def __init__(self) -> None:
@@ -45,11 +45,11 @@ class IndirectWriteDetector:
             self._record_ddl_statement(statement)
 
     def iter_suspect_statements(self, catalogue: SchemaReader) -> Iterator[tuple[int, str]]:
-        """Yield a description of each statement that may have changed any table through a view, a
-        trigger or a stored function.
+        """Yield each logged SQL statement that may have changed any table through a view, a trigger
+        or a stored function.
 
-        Each description is preceded by the number of transactions to undo that were logged before
-        the statement.
+        Each result is a pair: the number of transactions to undo that precede the statement, and a
+        description for an error message.
         """
         yield from ((turn, text) for text, turn in self._doubts.items())
         for verb, uses, ask in (
@@ -66,8 +66,8 @@ class IndirectWriteDetector:
         replaces = verb == "DROP" or "REPLACE" in statement.modifier_keywords
         if subject is not None and what == "TRIGGER":
             self._forget_triggerless_tables(statement.tables)
-            # Suspect all written tables of the schema, because a statement that drops or replaces a
-            # trigger does not name the former trigger's table.
+            # DROP TRIGGER and CREATE OR REPLACE TRIGGER do not name the old trigger's table. So
+            # assume that every earlier write to a table of this schema may have fired the trigger.
             if replaces:
                 schema = Table(subject.db, ALL_TABLES)
                 self._mark_objects_dropped(

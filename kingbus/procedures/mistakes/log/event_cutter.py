@@ -1,4 +1,6 @@
-"""Cuts a stream of bytes into events, checks them, and unpacks compressed transactions."""
+"""Splits a byte stream into binlog events, verifies their checksums, and unpacks compressed
+transactions.
+"""
 
 from collections.abc import Callable
 from struct import Struct
@@ -48,9 +50,10 @@ class EventSplitter:
                 break
 
     def _read_uncompressed_events(self) -> None:
-        """Pass on all complete events up to the next compressed transaction.
+        """Pass each complete buffered binlog event to the `read` callback, stopping at the next
+        compressed transaction.
 
-        This loop is optimized because a batch job can have millions of events.
+        The loop is optimized because one large batch job can log millions of events.
         """
         data, at, read = bytes(self._outer), 0, self._read
         view, crc_bytes = memoryview(data), CRC_BYTES * self.has_checksums

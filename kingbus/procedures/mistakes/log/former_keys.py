@@ -1,5 +1,7 @@
-"""Proves from the logged DDL that a DELETE did not cascade, although foreign keys have changed
-since.
+"""Uses the DDL in the binlog to prove that a DELETE to be undone did not cascade to child tables,
+when foreign keys have been added or dropped since the DELETE.
+
+Cascaded changes are not in the binlog, so an undo could not restore them.
 """
 
 import re
@@ -18,8 +20,9 @@ _REBUILT_FOREIGN_KEY_PATTERN: Final = re.compile(
     r"DROP FOREIGN KEY `_*([^`]+)`, ADD CONSTRAINT `_*\1` FOREIGN KEY \([^)]+\)"
     r" REFERENCES `([^`]+)`\.`([^`]+)`"
 )
-"""The clause with which pt-online-schema-change points a foreign key at the new table, keeping its
-rules.
+"""Matches the ALTER TABLE clause with which pt-online-schema-change drops and recreates a child
+table's foreign key, so that the key refers to the new copy of the parent table. The ON DELETE and
+ON UPDATE rules stay the same.
 """
 
 
@@ -42,10 +45,11 @@ def drops_no_cascading_key(timeline: DdlTimeline, point: int, parents: Collectio
 def had_no_cascading_key(
     timeline: DdlTimeline, child: Table, point: int, parents: Collection[Table]
 ) -> bool:
-    """Tell whether the binlog proves that the table `child` had no foreign key that cascaded
-    deletes from the tables `parents`.
+    """Tell whether the DDL in the binlog proves that the table `child` had no foreign key with ON
+    DELETE CASCADE or SET NULL to any of the tables `parents`.
 
-    The proof needs all DDL of the table, from its CREATE TABLE up to the DDL index `point`.
+    The proof needs every DDL statement of `child`, from its CREATE TABLE up to index `point` of
+    `timeline`.
     """
     if timeline.schema_history(child, point).initial_columns is None:
         return False
@@ -72,9 +76,11 @@ def find_replaced_tables(timeline: DdlTimeline) -> Iterator[Table]:
 def may_have_had_foreign_key(
     timeline: DdlTimeline, catalogue: SchemaReader, child: Table, parent: TableStructure
 ) -> bool:
-    """Tell whether `child` may have had a foreign key to `parent`.
+    """Tell whether the table `child` may once have had a foreign key to `parent` that was dropped
+    since.
 
-    A dropped foreign key leaves indexed columns of the same type in both tables.
+    Dropping a foreign key keeps its indexes, so the answer is False only if the two tables
+    certainly have no indexed columns of matching types.
     """
     own, theirs = (
         _indexed_column_types(timeline, catalogue, each) for each in (child, parent.table)
@@ -92,11 +98,12 @@ def may_have_had_foreign_key(
 def _indexed_column_types(
     timeline: DdlTimeline, catalogue: SchemaReader, table: Table
 ) -> dict[str, str] | None:
-    """Map each column that may have started an index to its type, or return None if that is
-    unknown.
+    """Return the columns of a table that may have been the first column of an index, and so of a
+    former foreign key, mapped to their types. Return None if the table is unreadable or its columns
+    have been altered.
 
-    Integers must have the same size on both sides of a foreign key. All other types are treated as
-    equal.
+    Integer types are kept, because they must match on both sides of a foreign key. All other types
+    are returned as "".
     """
     former = timeline.former_table_name(table, timeline.start)
     steps = timeline.schema_history(former, timeline.start).steps if former else ()
@@ -114,8 +121,8 @@ def _indexed_column_types(
 
 
 def foreign_keys_added_after(timeline: DdlTimeline, point: int, keys: Sequence[ForeignKey]) -> bool:
-    """Tell whether each of these foreign keys was added by a DDL statement at index `point` or
-    later, so that an earlier DELETE cannot have cascaded through it.
+    """Tell whether all foreign keys in `keys` were created by DDL at or after index `point` of
+    `timeline`. If so, a DELETE logged before that DDL cannot have cascaded through them.
     """
 
     def is_added(key: ForeignKey) -> bool:
@@ -160,7 +167,8 @@ def _only_rebuilds_foreign_keys(timeline: DdlTimeline, point: int) -> bool:
 
 
 def _may_define_cascading_key(statement: Statement, parents: Collection[Table]) -> bool:
-    """Tell whether a statement may define a foreign key that cascades from `parents`; True if
+    """Tell whether a DDL statement may define a foreign key with ON DELETE CASCADE or SET NULL that
+    refers to one of the tables `parents`. The test only matches words, and returns True when
     unsure.
     """
     clauses = re.sub('[`"]', " ", statement.text.lower()).partition("references")[2]

@@ -12,7 +12,9 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.search.question import transactions
 
 FoundTransaction = Mapping[str, Any]
-"""A transaction as `GET /binlog/find` describes it."""
+"""One result of a binlog search (`GET /binlog/find`): a JSON object with a transaction's GTID,
+binlog file, position, time and tables.
+"""
 
 
 def gtid_set_of_transactions(found: Iterable[FoundTransaction]) -> GtidSet:
@@ -35,9 +37,11 @@ def _parse_gtid(found: FoundTransaction) -> tuple[bytes, str, int]:
 
 @lru_cache
 def _parse_uuid_and_tag(text: str) -> tuple[bytes, str]:
-    """Parse the UUID and the tag from a GTID without its number.
+    """Parse the server UUID and the optional tag from the part of a GTID before the transaction
+    number.
 
-    The result is cached, because parsing every GTID of a large job would take seconds.
+    The result is cached, because parsing each GTID in full would take seconds when very many
+    transactions are undone.
     """
     return next(transactions(f"{text}1").runs())[:2]
 
@@ -47,9 +51,10 @@ def transaction_time(found: FoundTransaction) -> datetime:
 
 
 def is_logged_after(one: FoundTransaction, other: FoundTransaction) -> bool:
-    """Tell whether `one` was logged after `other`, judging by positions or by one server's GTIDs.
+    """Tell whether the transaction `one` was logged after the transaction `other`.
 
-    If neither is comparable, a later file name or a later time decides.
+    Compare binlog positions within one file, or else GTID numbers from the same server. If neither
+    applies, a later file name or a later commit time counts as later.
     """
     if one["file"] == other["file"]:
         return bool(one["position"] > other["position"])

@@ -1,4 +1,6 @@
-"""Reads from the log which rows of a parent table have got or lost a referenced key."""
+"""Reads from the binlog which rows of a foreign key's parent table have gained or lost a referenced
+key value. An undo uses the result to avoid restoring a child row under the wrong parent.
+"""
 
 import hashlib
 import heapq
@@ -23,15 +25,16 @@ from kingbus.statements.statement import DELETE
 class KeyChangeOrigin(Enum):
     MISTAKE = auto()
     UNDO = auto()
-    """The key was changed by an earlier run of `kingbus recover undo`, for the same transactions or
-    for others.
+    """An earlier run of `kingbus recover undo` changed the parent row's key, whichever transactions
+    that run reverted.
     """
     OTHERS = auto()
 
 
 class ParentKeyChange(NamedTuple):
-    """A change of a parent row's key. `old` or `new` is empty if the key is absent or was not
-    logged.
+    """One change to the key value by which child rows refer to a row in a foreign key's parent
+    table. `old` is empty for an INSERT and `new` for a DELETE; either is also empty if the value is
+    NULL or was not logged.
     """
 
     old: Key
@@ -39,8 +42,9 @@ class ParentKeyChange(NamedTuple):
     turn: int
     origin: KeyChangeOrigin
     digest: bytes
-    """A hash of the row's values after the change, or before the change if the row no longer has a
-    key. The hash recognizes a row that later returns.
+    """A hash of the parent row's values after the change, or before the change if the row was
+    deleted or its key set to NULL. Equal hashes show that a deleted row was later inserted again
+    unchanged.
     """
 
 
@@ -50,14 +54,15 @@ def read_parent_key_changes(
     later: LaterChangeCollector,
     decoders: RowDecoderCache,
 ) -> Iterator[ParentKeyChange]:
-    """Yield the changes of the key values that a foreign key refers to, oldest first.
+    """Yield, in binlog order, each insert, delete or update in the parent table of the foreign key
+    `key` that changed a referenced key value.
 
-    Raises NotReproducibleInSqlError.
+    Raises NotReproducibleInSqlError if the binlog does not show those changes.
     """
     if why := later.unread.get(key.parent):
         raise NotReproducibleInSqlError(why)
-    # Remember the positions in the DDL history at which a later ALTER TABLE leaves only the key's
-    # columns decodable.
+    # If a later ALTER TABLE prevents decoding a row event in full, only the referenced key columns
+    # are decoded. Remember the DDL positions of such events, to avoid repeating the failed attempt.
     doubtful: set[int] = set()
     for run, mover in _parent_table_row_events(key, mistake, later):
         only = key.referenced_columns if run.ddl_position in doubtful else ()
@@ -95,8 +100,8 @@ def read_parent_key_changes(
 
 
 def key_values_of_image(image: RowImage, places: Sequence[int]) -> Key:
-    """Return a key's values in a row image, or an empty tuple if there is no row or a value is
-    NULL.
+    """Return the values at the column indexes `places` of a row image, as a foreign key value.
+    Return an empty tuple if the image is empty or any of the values is NULL.
     """
     values = [image[at] for at in places] if image else []
     return () if NULL in values else tuple(values)

@@ -1,4 +1,5 @@
-"""Normalizes key values by their collation. Only the server knows that 'José' and 'JOSE ' are
+"""Normalizes foreign key values so that Python can compare them as the database server would. The
+server is asked for collation weights, because only the server knows whether 'José' and 'JOSE ' are
 equal.
 """
 
@@ -26,10 +27,11 @@ class KeyNormalizer:
         self._ask = ask
 
     def normalize_keys(self, keys: Iterable[Key]) -> dict[Key, str]:
-        """Map each key to a string that is the same for all keys that the server considers equal.
+        """Map each foreign key value to a string that is equal for all values that the server's
+        collation treats as equal.
 
-        In a few collations, different keys also share a string, which can only cause a needless
-        refusal. MariaDB's accent-sensitive and Thai collations may give different strings to keys
+        In a few collations, different values also share a string, which at worst refuses a safe
+        undo. MariaDB's accent-sensitive and Thai collations may give different strings to values
         that differ only in a trailing no-break space or NUL.
         """
         distinct = list(set(keys))
@@ -48,8 +50,8 @@ class KeyNormalizer:
     def _query_collation_weights(
         self, column: ColumnDefinition, literals: Sequence[str]
     ) -> Iterator[str]:
-        # Strip trailing spaces, because a VARCHAR with trailing spaces can refer to a CHAR through
-        # a foreign key even without PAD SPACE.
+        # Strip trailing spaces before comparing keys, because a foreign key matches a VARCHAR value
+        # with trailing spaces to a CHAR value without them, even in a NO PAD collation.
         texts = (f"RTRIM({_collated_literal_sql(each, column)})" for each in literals)
         # Also trim trailing characters that have the same collation weight as a space, as the
         # no-break space often does.
@@ -69,16 +71,16 @@ class KeyNormalizer:
 
 
 def _without_trailing_zeros(literal: str) -> str:
-    """Strip trailing zeros from a fraction, because child and parent columns may differ in
-    scale.
+    """Strip the trailing zeros from the fraction of a DECIMAL or time literal, so that a foreign
+    key's child and parent values compare equal even if the columns have different scales.
     """
     whole, _, fraction = literal.strip("'").partition(".")
     return f"{whole}.{fraction.rstrip('0')}"
 
 
 def _weight_string_sql(text: str, column: ColumnDefinition) -> str:
-    # Use only level 1 in MariaDB's accent-insensitive, case-sensitive collations, because their
-    # case level also encodes accents.
+    # For MariaDB's accent-insensitive, case-sensitive (_ai_cs) collations, ask WEIGHT_STRING for
+    # level 1 only, because the level that encodes case would also distinguish accents.
     level = " LEVEL 1" if column.collation.endswith("_ai_cs") else ""
     return f"WEIGHT_STRING({text}{level})"
 

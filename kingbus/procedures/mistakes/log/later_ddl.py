@@ -13,14 +13,16 @@ from kingbus.statements.statement import DDL, QUERY_EVENT_TYPES, Statement, pars
 
 
 class LoggedDdl(NamedTuple):
-    """A DDL statement, with the GTID event of its transaction and its own query event."""
+    """A DDL statement read from the binlog, in parsed form, together with its Query event and the
+    GTID event of its transaction.
+    """
 
     transaction: FoundTransaction
     gtid_event: bytes
     statement: Statement
     query: QueryEvent | None
-    """The statement's query event, or None if the definition came from a server instead of the
-    log.
+    """The statement's binlog Query event, or None if the statement is a table definition that was
+    read from a database server rather than from the binlog.
     """
 
     @property
@@ -35,8 +37,8 @@ class LoggedDdl(NamedTuple):
 
     @property
     def end_timestamp(self) -> int:
-        """The Unix time at which the statement ended. A search result may show the start time
-        instead.
+        """The Unix time at which the DDL statement finished: the Query event's timestamp plus its
+        execution time. The time in a binlog search result may be the start time instead.
         """
         assert self.query is not None
         head = self.query.header_and_post_header

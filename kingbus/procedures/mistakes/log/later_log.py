@@ -31,8 +31,9 @@ from kingbus.statements.statement import (
 from kingbus.texts import escape_and_truncate
 
 UNDO_SAVEPOINT_NAME: Final = "kingbus_undo"
-"""The name of the savepoint that marks an undo in the log. Every server logs savepoints, and they
-need no privilege.
+"""The name of the SAVEPOINT that `kingbus recover undo` sets in its own transactions, so that later
+runs recognize them in the binlog. A savepoint is used because every server logs savepoints, and
+they need no privilege.
 """
 _GTID_EVENT_TYPES: Final = frozenset(
     {EventType.GTID, EventType.GTID_TAGGED, EventType.ANONYMOUS_GTID, EventType.GTID_MARIADB}
@@ -40,11 +41,11 @@ _GTID_EVENT_TYPES: Final = frozenset(
 
 
 class LaterChangeCollector:
-    """Collects the row changes that other transactions made to the affected tables after the first
-    transaction to undo.
+    """Collects the row events that other transactions logged for the tables affected by `kingbus
+    recover undo`, from the first transaction to undo onwards.
 
-    Feed the binlog to `cutter`. Rows that were logged and then rolled back count too, which can
-    only cause additional refusals.
+    Pass the binlog bytes to the `feed` method of `cutter`. Row events that were logged and then
+    rolled back are collected too, which at worst refuses a safe undo.
     """
 
     def __init__(self, mistake: UnwantedTransactions, keys: Iterable[ForeignKey]) -> None:
@@ -52,8 +53,8 @@ class LaterChangeCollector:
         (`mistake`) changed, and their parent tables through the foreign keys `keys`.
         """
         self.tables = {table: use.turn for table, use in mistake.uses.items()}
-        """The tables whose later changes are collected. Each value is the number, counted from 1,
-        of the transaction to undo after which the collecting starts.
+        """The tables whose row changes by other transactions are collected. Each table maps to N,
+        meaning that collection starts after the Nth transaction to undo.
         """
         for key in keys:
             if (use := mistake.uses[key.child]).kinds != {INSERT} or key.on_update:
@@ -95,8 +96,9 @@ class LaterChangeCollector:
         return self.is_whole and self._borders[1::2] == self._borders[2::2]
 
     def check_indirect_writes(self, catalogue: SchemaReader) -> None:
-        """Record in `unread` the tables that later statements may have changed through views,
-        triggers or stored functions. Call this method after the binlog has been read.
+        """Mark as unreadable (in `unread`) each table that a later statement may have changed
+        through a view, trigger or stored function, because no row events show such changes. Call
+        this method after the binlog has been read.
         """
         for turn, text in self._detours.iter_suspect_statements(catalogue):
             for table, since in self.tables.items():
@@ -139,9 +141,9 @@ class LaterChangeCollector:
 
     def _advance_ddl_position(self, gtid_event: bytes) -> None:
         self._point = self._timeline.ddl_points.get(gtid_event, self._point)
-        # Refuse the undo if the binlog's order of transactions and DDL differs from the order that
-        # the earlier search found. A search orders the transactions of different servers by their
-        # clocks, which may be wrong.
+        # Refuse the undo if this transaction comes before or after different DDL statements in the
+        # binlog than the binlog search reported. The search orders transactions from different
+        # servers by timestamps, which may be wrong.
         if self._is_mistake and self._point != self._mistake.points[self._turn]:
             raise UndoRefusedError(
                 "the transactions to undo come from several servers, and the order of these "

@@ -1,7 +1,8 @@
-"""Distinguishes a data migration's updates from an application's updates, using only row events.
+"""Decides from binlog row events whether UPDATEs were a data migration that filled a new column (a
+backfill), or ordinary application traffic.
 
-The log does not label a backfill. But a backfill writes one column in many rows, whereas an
-application usually changes several columns of one row at a time.
+A backfill writes one column in many rows, whereas an application usually changes several columns of
+one row at a time.
 """
 
 from collections import defaultdict
@@ -19,15 +20,16 @@ from kingbus.rows.time_literals import TIME_TYPES
 from kingbus.statements.statement import UPDATE, Statement, Table
 
 BULK_UPDATE_ROWS_MIN: Final = 10
-"""The number of rows from which an update counts as bulk, or single-row updates count as a
-backfill.
+"""A transaction that updates at least this many rows counts as a bulk update. Single-row updates of
+a recently altered column count as a data migration once they have reached this many rows in total.
 """
 
 ColumnNameResolver: TypeAlias = Callable[[str, Table, bytes], Sequence[str] | None]
-"""A function that returns the current, lower-case name of each column in a table map.
+"""A function that returns the current, lower-case name of each column in an old table map event.
 
-Its arguments are a GTID, the logged table name and the table map. The result is empty if the names
-are unknown, and None if the map belongs to another table.
+Its arguments are the transaction's GTID, the table's name in the event, and the event's bytes. The
+result is empty if the names are unknown, and None if the event is for a table other than the one
+being examined.
 """
 _RawValuesByColumn: TypeAlias = Mapping[int, bytes | None]
 
@@ -37,8 +39,8 @@ class _TransactionUpdateStats:
     rows: int = 0
     columns: set[str] = field(default_factory=set)
     rows_by_altered_column: dict[str, set[int]] = field(default_factory=lambda: defaultdict(set))
-    """For each column that DDL has recently changed, the rows in which this transaction has updated
-    the column.
+    """For each column that a recent ALTER TABLE added or changed, hashes that identify the rows in
+    which this transaction updated the column.
     """
     updates_unaltered_columns: bool = False
     is_undo: bool = False
@@ -57,12 +59,13 @@ class LaterUpdateClassifier(TransactionReader):
     ) -> None:
         super().__init__()
         self.backfill: tuple[str, list[str]] | None = None
-        """The first transaction that looks like a backfill, with its columns. It updated a recently
-        altered column in several rows, or raised the total of such rows to `BULK_UPDATE_ROWS_MIN`.
+        """The GTID and columns of the first transaction that seems to fill a recently added or
+        altered column: it updated the column in several rows, or brought the total over all
+        transactions to `BULK_UPDATE_ROWS_MIN` rows.
         """
         self.single: tuple[str, list[str]] | None = None
-        """The first transaction that updated only recently altered columns of one row, as a
-        row-by-row backfill would, with those columns.
+        """The GTID and columns of the first transaction that updated a single row and changed only
+        recently added or altered columns, as a row-by-row data migration would.
         """
         self.bulk: tuple[str, list[str]] | None = None
         """The first transaction that updated at least `BULK_UPDATE_ROWS_MIN` rows."""
@@ -71,14 +74,14 @@ class LaterUpdateClassifier(TransactionReader):
         self._is_mariadb = is_mariadb
         self._current = _TransactionUpdateStats()
         self._changed_rows: dict[str, set[int]] = defaultdict(set)
-        # This dictionary maps the hash of a row's current values to the row's first hash, which
-        # identifies the row across updates.
+        # To count distinct rows without knowing the primary key, map the hash of each row's latest
+        # values to the hash of the values that the row had when first seen.
         self._identities: dict[int, int] = {}
 
     @property
     def is_done(self) -> bool:
-        """Whether a backfill or a bulk update has been found, so that no further transactions need
-        to be read.
+        """Whether reading can stop, because an UPDATE that fills a recently altered column has been
+        found, or a bulk UPDATE if the table has no such columns.
         """
         return bool(self.backfill if self._watched else self.bulk)
 

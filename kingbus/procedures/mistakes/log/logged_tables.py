@@ -62,8 +62,9 @@ class TableChangeDecoder:
         ask: QueryFunction,
         limit: int,
     ) -> None:
-        """Prepare to decode the table's row events. `limit` is the maximum number of rows inserted
-        by later transactions that the report lists.
+        """Prepare to decode the row events of the table `shape` for `kingbus recover undo`. `limit`
+        caps how many rows that other transactions have inserted since are listed in the undo's
+        report.
         """
         self.shape = shape
         self.use = mistake.uses[shape.table]
@@ -93,8 +94,8 @@ class TableChangeDecoder:
             if not each.is_generated or each.name.lower() in needed
         ]
         self.columns = [every[at] for at in self._kept]
-        """The columns of the row images. A generated column is included only if it is used to find
-        rows.
+        """The table's columns that appear in decoded row images. A generated column is included
+        only if it belongs to the table's key or to a relevant foreign key.
         """
         self.added = [at for at, place in enumerate(self._kept) if place in first.added]
         """The indexes of the columns that ALTER TABLE added after the first transaction to undo.
@@ -111,15 +112,18 @@ class TableChangeDecoder:
             for at in self.added
             if at in self.key or not self.key
         }
-        """The default values of the identifying columns that were added after the row events were
-        logged. Old row images are filled with these values, so that their rows can be found.
+        """By column index, the default value of each key column (any column, in a table without a
+        key) that ALTER TABLE added after the row events were logged. Old row images are filled with
+        these values, so that their rows can be found on the server.
         """
         self.added = [at for at in self.added if at not in self._filled]
         stored = [at for at, each in enumerate(self.columns) if not each.is_generated]
         names = [self.columns[at].name.lower() for at in stored]
         self._sources = dict(find_computed_column_sources(self.course, names))
         self.named = self.key or stored[:_ROW_LABEL_COLUMNS_MAX]
-        """The indexes of the columns that identify a row in a report."""
+        """The indexes of the columns whose values name a row in the undo's report: the key columns,
+        or the first few stored columns of a table without a key.
+        """
         self.new_rows = InsertedRowTracker(self.key, self.named, limit)
         """Tracks the rows that other transactions inserted into the table after the transactions to
         undo. The result is complete once `iter_net_changes` has run, or once
@@ -160,7 +164,9 @@ class TableChangeDecoder:
         return {table: why for table, why in reasons if why}
 
     def added_column_value(self, at: int) -> str:
-        """Return the value that existing rows got when the column at index `at` was added."""
+        """Return, as SQL, the value that existing rows received when ALTER TABLE added the column
+        at index `at`.
+        """
         if self.columns[at].is_generated and at not in self.key:
             return NULL
         return self._oldest.added_column_value_sql(self._kept[at])
@@ -181,7 +187,9 @@ class TableChangeDecoder:
         return (dict(zip(names, it.before_image, strict=True)) for it in changes if it.before_image)
 
     def iter_net_changes(self, advance: Callable[[int], None]) -> Iterator[NetRowChange]:
-        """Yield the net change of each row, and call `advance` with the number of bytes decoded."""
+        """Yield each row's values before and after all transactions to undo, combining repeated
+        changes of one row. Call `advance` with the number of bytes decoded, for a progress bar.
+        """
         steps = self._merge_all_row_changes(advance)
         if self._later.has_changes_of_table(self.shape.table):
             steps = self.new_rows.track_inserts(steps)
@@ -212,8 +220,8 @@ class TableChangeDecoder:
         return chain.from_iterable(steps for _, steps in self._decode_mistake_changes(advance))
 
     def has_later_delete_or_key_change(self, advance: Callable[[int], None]) -> bool:
-        """Tell whether a later transaction has deleted a row of the table or changed a row's
-        key.
+        """Tell whether a transaction logged after the transactions to undo deleted a row of this
+        table or changed a row's primary key.
         """
         steps = chain.from_iterable(steps for _, steps in self._decode_later_changes(advance))
         return any(
@@ -317,10 +325,10 @@ class TableChangeDecoder:
         return before, after
 
     def _check_computed_columns(self, updates: Sequence[RowImagePair], *, lost: bool) -> None:
-        """Refuse the undo if these updates changed a column from which DDL may have computed
-        another.
+        """Raise UndoRefusedError if the UPDATEs to undo changed a column from which a later ALTER
+        TABLE may have computed a new column, because the undo could not repair the computed values.
 
-        `lost` says whether the updates changed a column that has since been dropped.
+        `lost` says whether the UPDATEs changed a column that has since been dropped.
         """
         for name, doubt in self._sources.items():
             at = self.places.get(name)
@@ -328,9 +336,8 @@ class TableChangeDecoder:
                 raise UndoRefusedError(f"{self.shape.table} {doubt}")
 
     def _check_restored_nulls(self, change: NetRowChange) -> None:
-        """Refuse to restore NULL into a column that is now NOT NULL.
-
-        A server would silently turn some of these NULLs into a time or a number.
+        """Raise UndoRefusedError if undoing this row change would put NULL back into a column that
+        is now NOT NULL. The server might silently store the current time or a number instead.
         """
         for at, column in enumerate(self.columns):
             is_put_back = change.before_image[at] == NULL and change.after_image[at : at + 1] != [

@@ -43,12 +43,14 @@ class TableChanges:
     gtids: list[str] = field(default_factory=list)
     kinds: set[str] = field(default_factory=set)
     cascading_kinds: set[str] = field(default_factory=set)
-    """The kinds of changes that may have cascaded through foreign keys without being logged."""
+    """The kinds of row changes (insert, update, delete) that ran with foreign key checks on, and so
+    may have cascaded to child rows without row events in the binlog.
+    """
     turn: int = 0
     """The number, counted from 1, of the first transaction to undo that changed this table."""
     names_by_ddl_position: dict[int, Table] = field(default_factory=dict)
-    """The names that the table had when the transactions to undo changed it, keyed by the number of
-    DDL statements before the change.
+    """The names that the table had when the transactions to undo changed it; a later RENAME may
+    have changed the name. Each key is the number of known DDL statements that precede the change.
     """
     start_offset: int = 0
     end_offset: int = 0
@@ -62,7 +64,8 @@ class TableChanges:
 
 
 class UnwantedTransactions(TransactionReader):
-    """Reads the transactions to undo, oldest first, and stores their row events in a file.
+    """Parses the binlog events of the transactions that `kingbus recover undo` is to revert, oldest
+    first, and stores their row events in a temporary file.
 
     The methods raise UndoRefusedError and MalformedEventError.
     """
@@ -71,18 +74,19 @@ class UnwantedTransactions(TransactionReader):
         super().__init__()
         self.timeline = timeline or DdlTimeline()
         self.points = [self.timeline.start]
-        """For each transaction to undo, the number of DDL statements that precede it. The list is
-        indexed by the transaction's number, counted from 1.
+        """Item N is the number of DDL statements in `timeline` that precede the Nth transaction to
+        undo, counted from 1. That number identifies the table definitions that the transaction saw.
         """
         self.uses: dict[Table, TableChanges] = {}
         self.turns: dict[bytes, int] = {}
-        """The number of each transaction to undo, counted from 1 and keyed by the bytes of its GTID
-        event.
+        """Maps the raw GTID event of each transaction to undo to the transaction's position among
+        them (1 for the oldest), so that the transaction is recognized when the binlog is read
+        again.
         """
         self.spool = RowEventSpool(file, self.timeline)
         self.has_xa = False
-        """Whether the transactions to undo contain an XA statement. An XA COMMIT makes row changes
-        take effect without logging them itself.
+        """Whether any transaction to undo contains an XA statement. This matters because an XA
+        COMMIT has no row events: they were logged earlier, with the XA PREPARE.
         """
         self._savepoints: dict[str, int] = {}
         self._turn = 0

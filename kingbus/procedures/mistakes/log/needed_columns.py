@@ -1,4 +1,6 @@
-"""Limits decoding to what the undo of an UPDATE needs: the keys and the changed columns."""
+"""Lets `kingbus recover undo` revert an UPDATE even if a later ALTER TABLE makes unrelated columns
+undecodable, by decoding only the columns that are still certain.
+"""
 
 from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
@@ -12,10 +14,11 @@ from kingbus.statements.statement import UPDATE
 def skip_uncertain_columns(
     mistake: UnwantedTransactions, shape: TableStructure, decoders: RowDecoderCache
 ) -> None:
-    """Exclude from decoding the columns that later DDL has made uncertain, if the undo of an UPDATE
-    does not need them.
+    """Tell `decoders` to skip the columns whose old values a later ALTER TABLE has made impossible
+    to decode reliably.
 
-    The undo needs only the key columns and the columns that the UPDATE changed.
+    This applies only if the transactions to undo merely updated the table, and the skipped columns
+    are neither key columns nor were changed by those updates.
     """
     table, use = shape.table, mistake.uses[shape.table]
     course = mistake.schema_history(table)

@@ -26,10 +26,11 @@ _DELETE_NEW_ROW_SQL: Final = (
 
 
 class InsertedRowTracker:
-    """Counts the rows that later transactions have inserted into one table.
+    """Counts the rows that were inserted into one table after the transactions to undo and still
+    exist, so that the undo can warn of possible duplicates.
 
     Rows are identified by the columns at the indexes `key`, or by all columns if `key` is empty.
-    The report shows the columns at the indexes `named`.
+    The warning shows the columns at the indexes `named`.
     """
 
     def __init__(self, key: Sequence[int], named: Sequence[int], limit: int) -> None:
@@ -43,8 +44,9 @@ class InsertedRowTracker:
         self._limit = limit
 
     def track_inserts(self, steps: Iterable[RowImagePair]) -> Iterator[RowImagePair]:
-        """Pass the row changes through unchanged while tracking the rows that later transactions
-        insert. Set `count` and `first` when the changes are exhausted.
+        """Yield the row changes `steps` unchanged, while noting the rows inserted by transactions
+        that are not being undone. At the end, store the number of such rows that still exist in
+        `count`, and the oldest rows in `first`.
         """
         with closing(open_temporary_sqlite()) as rows:
             rows.execute("CREATE TABLE new (key, name)")

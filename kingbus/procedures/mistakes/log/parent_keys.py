@@ -1,8 +1,8 @@
-"""Finds rows that an undo would attach to a different parent row than they had before.
+"""Finds child rows that `kingbus recover undo` would attach to the wrong foreign key parent.
 
-Suppose that customer 7 was deleted after its orders, and that a new customer 7 exists. No foreign
-key prevents the old orders from being restored. Only the log shows that the key now belongs to
-another row.
+Suppose that customer 7 was deleted after its orders, and a new customer then got the ID 7. The
+foreign key would accept the restored orders. Only the binlog shows that the ID now belongs to
+another customer.
 """
 
 import sqlite3
@@ -58,9 +58,10 @@ _RECORD_CURRENT_PARENT_SQL: Final = (
 
 
 class ParentKeyTracker:
-    """Tracks whether the parent keys of one foreign key have passed to other rows.
+    """Detects, for one foreign key, whether a key value that a row to restore refers to now belongs
+    to a different parent row, as when a deleted customer's ID was reused.
 
-    `places` lists the indexes of the foreign key's columns in the child's row images.
+    `places` lists the indexes of the foreign key's columns in the child table's row images.
     """
 
     def __init__(
@@ -72,10 +73,11 @@ class ParentKeyTracker:
         *,
         moves_rows: bool,
     ) -> None:
-        """Set up the tracking. `moves` is read only when it is first needed.
+        """Prepare to track the foreign key `key`. `moves` yields the changes of key values in the
+        parent table, and is not read until needed.
 
-        `moves_rows` says whether a cascade through this foreign key changes the child row's own
-        key.
+        `moves_rows` says whether ON UPDATE CASCADE through this foreign key would change a child
+        row's own primary key.
         """
         self._moves_rows = moves_rows
         self.key = key
@@ -150,8 +152,9 @@ class ParentKeyTracker:
         return bool(found and found[0])
 
     def _released_parent_key(self, step: RowImagePair) -> Key:
-        """Return the parent key that a child row stops referring to in this row change, or an empty
-        tuple if the reference stays the same.
+        """Given a child row's before-image and after-image, return the foreign key value that the
+        row had before but no longer has. Return an empty tuple if the value is unchanged, NULL or
+        not logged.
         """
         before, after = step
         key = key_values_of_image(before, self._places)

@@ -13,36 +13,40 @@ from kingbus.procedures.mistakes.log.transactions import table_name_of_table_map
 from kingbus.statements.statement import Table
 
 _STORED_EVENT_HEADER: Final = Struct("III")
-"""The header that precedes each row event in the temporary file. It holds the number of
-transactions to undo so far, the number of the event's table map, and the event's size.
+"""The header before each row event in the temporary file. Its three integers are the number of
+transactions to undo that had begun before the event, the index of the event's stored table map, and
+the event's size in bytes.
 """
 _EVENT_GROUP_BYTES: Final = 16 << 10
 
 
 class RowEventGroup(NamedTuple):
-    """A group of consecutive row events of one table. `turn` is the number of transactions to undo
-    that have begun up to these events.
+    """Consecutive binlog row events of one table that share a table map event. `turn` locates them
+    in the binlog: it is the number of transactions to undo that had begun by then.
     """
 
     turn: int
     table_map: bytes
     events: list[bytes]
     ddl_position: int = 0
-    """The number of DDL statements that precede these events, which determines the table definition
-    that their table map refers to.
+    """The number of known DDL statements that precede these row events in the binlog. It selects
+    the historical table definition with which the events must be decoded.
     """
     is_undo: bool = False
 
     @property
     def size(self) -> int:
-        """The number of bytes that these events take in the spool file."""
+        """The number of bytes that these row events occupy in the temporary file, including the
+        header stored before each event.
+        """
         return _STORED_EVENT_HEADER.size * len(self.events) + sum(map(len, self.events))
 
 
 class SpooledTableMap(NamedTuple):
-    """A stored table map event, with the number of DDL statements that precede it (`ddl_position`).
+    """A binlog table map event, kept for decoding the row events in the temporary file.
+    `ddl_position` is the number of known DDL statements before the event.
 
-    `table` is the table's current name, or its logged name if the table no longer exists.
+    `table` is the table's current name, or the name in the event if the table no longer exists.
     """
 
     table: Table
@@ -70,9 +74,10 @@ def group_by_table_map(runs: Iterable[RowEventGroup]) -> Iterator[list[RowEventG
 
 
 class RowEventSpool:
-    """Stores row events in a file, and reads them back by table.
+    """Stores binlog row events in a temporary file to save memory, and reads them back one table at
+    a time.
 
-    All events must be added before any is read. Tables are identified by their current names.
+    All events must be added before any is read. A renamed table is identified by its current name.
     """
 
     def __init__(self, file: IO[bytes], timeline: DdlTimeline) -> None:
@@ -85,7 +90,9 @@ class RowEventSpool:
         self._mapped: dict[int, int] = {}
 
     def begin_transaction(self, point: int) -> None:
-        """Start a new transaction, in which table IDs may refer to different tables."""
+        """Forget the previous transaction's table IDs, which the next transaction may use for other
+        tables. `point` is the number of known DDL statements before the new transaction.
+        """
         self._mapped = {}
         if point != self._point:
             self._point, self._numbers = point, {}
@@ -114,7 +121,9 @@ class RowEventSpool:
         self.size = self._file.seek(size)
 
     def iter_row_event_groups(self, table: Table, start: int, end: int) -> Iterator[RowEventGroup]:
-        """Yield the events of a table between the file offsets `start` and `end`, oldest first."""
+        """Read the row events of `table` from the temporary file between the offsets `start` and
+        `end`, and yield them in small groups, oldest first.
+        """
         run, room = RowEventGroup(0, b"", []), 0
         maps = {number: each for number, each in enumerate(self._maps) if each.table == table}
         while start < end:

@@ -1,5 +1,6 @@
-"""Locates transactions among the DDL statements of the binlog, so that their tables can be followed
-through renames and alterations to the present.
+"""Determines which DDL statements came before and after a binlog transaction, so that the
+transaction's tables can be followed through later RENAME and ALTER TABLE statements to their
+current names and columns.
 """
 
 from bisect import bisect_left
@@ -28,15 +29,18 @@ class DdlTimeline:
         self.start = 0
         """The number of DDL statements that precede the first transaction to undo."""
         self.own_points: dict[str, int] = {}
-        """For the other transactions to undo, the number of DDL statements that precede each, keyed
-        by GTID. A transaction is listed only if that number differs from its predecessor's.
+        """Maps the GTID of each transaction to undo that is the first one after a DDL statement to
+        the number of DDL statements before it. The oldest transaction to undo is covered by `start`
+        instead.
         """
         self.ddl_points: dict[bytes, int] = {}
-        """For each DDL transaction, the number of DDL statements up to and including it, keyed by
-        the bytes of its GTID event.
+        """Maps the raw GTID event of each DDL transaction to the number of DDL statements up to and
+        including that transaction, so that a binlog reader can tell how much DDL it has passed.
         """
         self.unseen = ""
-        """The reason why later DDL may be missing, or an empty string if none is missing."""
+        """Why this list may lack some DDL statements that followed the transactions to undo, such
+        as missing binlog files, or "" if the list is complete.
+        """
         self.ignores_case = ignores_case
         self._courses: dict[tuple[Table, int], SchemaHistory] = {}
         for ddl in self.ddl:
@@ -44,8 +48,8 @@ class DdlTimeline:
             self.ddl_points[ddl.gtid_event] = self.tables.now
 
     def ddl_position_of(self, found: FoundTransaction, since: int = 0) -> int:
-        """Return the number of DDL statements that precede a transaction, but at least `since`. The
-        transaction itself must not be DDL.
+        """Return how many of the DDL statements in `ddl` were logged before the transaction
+        `found`, but at least `since`. `found` must not itself be DDL.
         """
         return bisect_left(
             self.ddl, x=True, lo=since, key=lambda ddl: is_logged_after(ddl.transaction, found)
@@ -78,6 +82,7 @@ class DdlTimeline:
     def _table_name_at_position(self, table: Table, at: int, point: int) -> Table | None:
         name = self.tables.get_table_name_at(table, at, point)
         if name is None and self.tables.get_table_name_at(table, at, at) is None:
-            # The table was created by a statement that is not in the log.
+            # The known DDL does not show where this table came from, so its CREATE TABLE is not in
+            # the binlog. Assume that the table has kept its name, unless it was dropped.
             return table if self.schema_history(table, min(at, point)).table else None
         return table if name and self.ignores_case and name.may_be_same_table(table) else name

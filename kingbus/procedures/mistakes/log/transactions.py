@@ -1,4 +1,6 @@
-"""The base of all classes that read transactions from the relay."""
+"""Defines the base class for parsing the binlog events of transactions that are downloaded from the
+relay.
+"""
 
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import table_id
@@ -16,7 +18,7 @@ from kingbus.statements.statement import (
 
 
 def table_name_of_table_map(table_map: bytes) -> Table:
-    """Return the name that a table map gives its table."""
+    """Return the schema and table name that are stored in a binlog table map event."""
     return Table(*(each.decode(errors="replace") for each in read_schema_and_table(table_map)[:2]))
 
 

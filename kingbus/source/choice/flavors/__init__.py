@@ -15,7 +15,7 @@ from kingbus.source.choice.flavors.server_sets import ServerGtidSets
 
 
 def server_gtid_sets(info: SourceInfo) -> ServerGtidSets:
-    """Return the server's GTID sets, wrapped in the class that implements its flavor's
-    arithmetic.
+    """Return an object that compares the server's GTID sets with the relay's, using MariaDB's or
+    MySQL's rules according to the server's flavor.
     """
     return MariaDBServerGtidSets(info) if info.flavor == MARIADB else MySQLServerGtidSets(info)

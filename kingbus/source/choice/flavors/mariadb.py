@@ -1,6 +1,7 @@
-"""The GTID sets of a MariaDB server, which reports only the last number of each domain and server.
+"""Compares a MariaDB server's GTIDs with the relay's.
 
-Numbers in between may belong to other servers, so plain set arithmetic would mislead.
+MariaDB reports only the last sequence number for each domain and server id. Lower numbers may
+belong to other server ids, so MySQL's plain set arithmetic would give wrong answers.
 """
 
 from dataclasses import replace
@@ -26,12 +27,12 @@ from kingbus.source.choice.flavors.server_sets import (
 def include_unlogged_applied_gtids(
     info: SourceInfo, executed: GtidSet, source: ReceiverSession | None
 ) -> SourceInfo:
-    """Return `info` with the transactions that a MariaDB server has applied but not logged counted
-    as executed and purged, as MySQL does.
+    """Return a copy of `info` in which the transactions that a MariaDB server has applied but not
+    logged count as executed and purged, as they do on MySQL.
 
-    Such transactions exist after a restore, and with log_slave_updates=OFF. The server can then
-    serve a replica that is exactly at its gtid_slave_pos. Only the relay's domains count, since
-    other domains may have been deleted.
+    This occurs after a restore and with log_slave_updates=OFF. The server can then still serve a
+    replica that is exactly at its gtid_slave_pos. Only GTID domains that the relay has are counted,
+    because others may have been deleted.
     """
     is_source = is_current_source(info, source)
     is_reset = is_source and not info.gtid_executed and bool(filter_gtids_of_server(info, executed))
@@ -84,12 +85,11 @@ class MariaDBServerGtidSets(ServerGtidSets):
         source: ReceiverSession | None,
         position: MariadbGtidPosition | None = None,
     ) -> GtidSet:
-        """Return the relay's transactions that the server lacks, in the domains where its binary
-        log does not contain the relay's position.
+        """Return the relay's transactions (`executed`) that this MariaDB server lacks, considering
+        only the GTID domains in which the server does not have the relay's last GTID.
 
-        MariaDB ignores domains that it does not know (deleted, or of another source), and compares
-        them if they appear again. But a server that has none of the relay's domains is not a source
-        of this log, and lacks everything.
+        Domains unknown to the server are ignored, as MariaDB itself does. But a server that has
+        none of the relay's domains is unrelated, and lacks everything.
         """
         has, had = (
             self.info.gtid_executed,
@@ -110,11 +110,11 @@ class MariaDBServerGtidSets(ServerGtidSets):
     def find_hidden_missing_gtids(
         self, executed: GtidSet, purged: GtidSet, domains: frozenset[int]
     ) -> GtidSet:
-        """Return the transactions that a new source lacks although MariaDB's own position check
-        would not notice.
+        """Return the relay's transactions that a prospective MariaDB source lacks, although MariaDB
+        would accept the relay's GTID position without an error.
 
-        MariaDB ignores a domain that it has never seen. If each server has a domain of its own, a
-        new source without a domain has missed all of another server's writes.
+        For example, MariaDB ignores GTID domains that it has never seen, so it would not notice
+        that it has missed all writes of a server with a domain of its own.
         """
         info = self.info
         found = GtidSet() if info.is_galera else self._skipped_gtids(executed.subtract(purged))
@@ -128,12 +128,12 @@ class MariaDBServerGtidSets(ServerGtidSets):
         return found.union(executed.filter_by_uuids(keys))
 
     def _skipped_gtids(self, executed: GtidSet) -> GtidSet:
-        """Return the transactions that the server lacks although it may have all later ones, such
-        as a local write at a replica from which the relay pulled.
+        """Return the transactions in `executed` that this MariaDB server lacks although it may have
+        all later ones, such as a local write at a replica from which the relay once replicated.
 
         A restored server does not list the server ids that wrote before its backup. So an unlisted
-        server id counts only if another server id has used the same sequence numbers, which shows
-        that both wrote at the same time.
+        server id counts only if another server id used the same sequence numbers, which shows that
+        both wrote at the same time.
         """
         has, purged, found = (
             self.info.gtid_executed,
@@ -176,11 +176,11 @@ class MariaDBServerGtidSets(ServerGtidSets):
         return self._skipped_gtids(executed).contains(lacks)
 
     def find_gtids_lost_by_catch_up(self, lacks: GtidSet, executed: GtidSet) -> GtidSet:
-        """Return the server's transactions that the relay lacks, if they share a domain with
-        `lacks`.
+        """Return the transactions that only this MariaDB server has, if they are in a GTID domain
+        in which the server also misses transactions (`lacks`).
 
-        They would never reach the relay, because the server sends only what follows the relay's
-        position in its own binary log.
+        If the server applied the missing transactions now, its own would precede the relay's GTID
+        position in its binary log, and would never be sent to the relay.
         """
         more = self.find_gtids_missing_at_relay(executed)
         shared = (
@@ -279,8 +279,8 @@ class MariaDBServerGtidSets(ServerGtidSets):
     def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
         info, (key, _, number) = self.info, gtid
         purged_end = MariadbGtidPosition.from_gtid_set(info.gtid_purged).sequence_in_domain(key)
-        # If a domain's sequence numbers have decreased, the transactions of the server id that
-        # wrote last are the newer ones.
+        # If sequence numbers in this GTID domain went backwards, a low number does not prove that
+        # the GTID was purged: transactions of the server id that wrote last are the newest.
         domain, server = split_domain_server_key(key)
         last_server, last = binlog_gtid_position(info).last.get(domain, (None, 0))
         is_kept = number > purged_end or (server == last_server and last < purged_end)
@@ -288,10 +288,11 @@ class MariaDBServerGtidSets(ServerGtidSets):
         return is_there and not info.gtid_purged.contains_gtid(*gtid)
 
     def list_gtids_masking_errant(self, executed: GtidSet) -> list[Gtid]:
-        """Return, for each GTID domain, the first transaction in the relay that this server wrote.
+        """Return, for each MariaDB GTID domain, the first of the relay's transactions that
+        originated on this server.
 
-        The server may have written earlier, errant transactions that the relay never got, because
-        it received these through one of the server's replicas.
+        The caller checks whether the server wrote errant transactions before these. Its GTID state
+        cannot show them, because MariaDB reports only each server id's last sequence number.
         """
         if self.info.is_galera:
             return []

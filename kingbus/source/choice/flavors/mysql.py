@@ -11,8 +11,8 @@ from kingbus.state.choice import select_gtids_written_by
 
 
 class MySQLServerGtidSets(ServerGtidSets):
-    """The GTID sets of a MySQL server. They list every transaction, so the methods for MariaDB's
-    hidden gaps return nothing.
+    """Compares a MySQL server's GTID sets with the relay's. MySQL's sets list every transaction, so
+    the methods that look for transactions hidden by MariaDB's GTID positions return nothing here.
     """
 
     errant_effect_text = "apply them too late"
@@ -29,13 +29,13 @@ class MySQLServerGtidSets(ServerGtidSets):
         )
 
     def _gtids_being_committed(self, source: ReceiverSession | None) -> GtidSet:
-        """Return the transactions that the server is still committing but will not roll back.
+        """Return the part of the server's `gtid_owned` that is certain to commit, and can therefore
+        be treated as executed.
 
-        With AFTER_SYNC, a source does not count a transaction as executed until a replica has
-        acknowledged it. Such a transaction is nevertheless certain at the relay's source, and at a
-        member of a replication group that has agreed on it. It is also certain at another semi-sync
-        primary that wrote it: the relay can only have got it from that server's binary log, through
-        one of its replicas.
+        With AFTER_SYNC, a logged transaction stays out of `gtid_executed` until a replica
+        acknowledges it. All of `gtid_owned` counts on the relay's current source and on a Group
+        Replication member. On another semi-sync primary only its own transactions count, because
+        the relay can have them only if that server logged them.
         """
         info = self.info
         is_member = info.group is not None and bool(info.group.role)
@@ -82,8 +82,8 @@ class MySQLServerGtidSets(ServerGtidSets):
 
     def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
         info = self.info
-        # A transaction that is still committing is certain to be in the binary log only while it
-        # waits for semi-sync.
+        # Count a GTID in `gtid_owned` as present only if semi-sync is on. A commit that waits for
+        # an acknowledgement has already been written to the binary log.
         waits = info.has_semi_sync and info.semi_sync and info.gtid_owned.contains_gtid(*gtid)
         is_there = waits or info.gtid_executed.contains_gtid(*gtid)
         return is_there and not info.gtid_purged.contains_gtid(*gtid)

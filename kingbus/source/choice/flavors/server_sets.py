@@ -1,9 +1,9 @@
-"""The interface for comparing a server's GTID sets with the relay's, which MySQL and MariaDB
-implement differently.
+"""The interface for comparing a database server's GTID sets with the relay's, which MySQL and
+MariaDB implement differently.
 
-In all methods, `executed` is the relay's GTID set, and `source` is the receiver's last session.
-`position` is the relay's MariaDB position, for cases where that differs from the highest numbers of
-`executed`.
+In all methods, `executed` is the relay's GTID set, and `source` describes the server from which the
+relay last replicated. `position` is the relay's MariaDB GTID position, needed if that differs from
+the highest sequence numbers in `executed`.
 """
 
 from abc import ABC, abstractmethod
@@ -39,9 +39,13 @@ class ServerGtidSets(ABC):
     """
 
     errant_effect_text: ClassVar[str]
-    """Completes the message "Replicas would ..." about the server's errant transactions."""
+    """The flavor-specific end of the error message "Replicas would ...", which says what would
+    happen to a server's errant transactions if it became the source.
+    """
     empty_transactions_fill_gaps: ClassVar[bool]
-    """Whether committing empty transactions can fill a gap in the server's GTID set."""
+    """Whether a server can make up for missing GTIDs by committing empty transactions under them.
+    This works on MySQL, but not on MariaDB.
+    """
 
     def __init__(self, info: SourceInfo) -> None:
         self.info = info
@@ -98,13 +102,13 @@ class ServerGtidSets(ABC):
         source: ReceiverSession | None,
         position: MariadbGtidPosition | None = None,
     ) -> GtidSet:
-        """Return the transactions that the server lacks and can never get.
+        """Return the relay's transactions that the server lacks and can never get by replication:
+        transactions that the current source wrote itself and has lost, and transactions whose GTID
+        numbers the server has reused.
 
-        These are the transactions that the current source wrote itself and no longer has, and those
-        whose numbers any server has reused (`_find_reused_gtids`). Another server with a gap may be
-        a replica that is still filling it, and the relay does not pull from it until then. A server
-        without any GTID was just reset, and its gtid_purged may still be set. A Galera node may lag
-        behind another node that wrote under the same server id.
+        The result is empty for a server without any GTIDs, which was just reset and may still have
+        `gtid_purged` set. It is also empty for a Galera node, which may merely lag behind another
+        node with the same server id.
         """
         info = self.info
         if not info.gtid_executed or info.is_galera:
@@ -142,20 +146,22 @@ class ServerGtidSets(ABC):
     def find_purged_missing_gtids(
         self, executed: GtidSet, before_start: GtidSet | None = None, needed: GtidSet | None = None
     ) -> GtidSet:
-        """Return the transactions that the server has purged and the relay lacks.
+        """Return the transactions that the server has purged from its binary log before the relay
+        received them.
 
-        `before_start` are the GTIDs from before the relay's newest file. `needed` is `executed`
-        without the transactions that were given up.
+        For MariaDB, `before_start` holds the GTIDs that precede the relay's newest binlog file, and
+        `needed` is the relay's set `executed` minus the transactions whose loss an operator has
+        accepted.
         """
 
     @abstractmethod
     def find_gtids_after_divergence(self, executed: GtidSet) -> GtidSet:
-        """Return the transactions that a diverged source has written after everything that the
-        relay ever sent out.
+        """Return the transactions that a source with a diverged history has written beyond
+        everything that the relay has received.
 
-        Once these count as purged, a replica with the old rows lacks them and is refused, while a
-        rebuilt replica has them. The result is empty while the source lacks anything that the relay
-        has, because then the two kinds of replicas cannot be told apart.
+        If the relay marks these as purged, it refuses replicas that still have the old history, and
+        accepts replicas rebuilt from the source. The result is empty while the source lacks any of
+        the relay's GTIDs, because the two kinds of replicas then cannot be told apart.
         """
 
     @abstractmethod
@@ -208,6 +214,7 @@ class ServerGtidSets(ABC):
     def describe_gap(
         self, missing: GtidSet, executed: GtidSet, position: MariadbGtidPosition | None
     ) -> tuple[str, str]:
-        """Return the text that follows "has purged transactions" in a message, and the argument for
-        `kingbus source accept-gap`.
+        """Describe the transactions `missing`, which the source purged before the relay received
+        them. Return the end of the message "the source has purged transactions ...", and the GTID
+        argument for `kingbus source accept-gap`.
         """
