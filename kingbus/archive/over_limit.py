@@ -55,7 +55,10 @@ def _describe_cause_and_action(excess: OverLimitReport) -> tuple[str, str, str]:
             forget = f"kingbus backup forget {quote_shell_word(name)}"
             return (
                 f"backup {name} needs these binlog files to be rolled forward",
-                f"register a newer backup if there is none, then run `{forget}`",
+                (
+                    "register a newer backup if there is none, then release the old backup's binlog "
+                    f"files with `{forget}`"
+                ),
                 "",
             )
         case "recovery":

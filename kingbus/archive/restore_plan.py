@@ -110,8 +110,9 @@ def plan_restore(
     _refuse_damaged_entries(catalogue, chosen, begins=bool(first), ends=bool(last))
     if not chosen:
         raise RestoreError(
-            f"{shown} has no archived file",
-            hint="Check that this is the location in the lost cluster's archive.to.",
+            f"{shown} has no archived file, so there is no binlog to restore",
+            hint="Check that this archive location is the one in the lost cluster's "
+            "archive.to setting.",
         )
     _check_no_gaps(chosen, shown)
     fitting = _newest_files_that_fit(chosen, room)
@@ -287,8 +288,9 @@ def _newest_files_that_fit(files: Sequence[ArchivedFile], room: int) -> Sequence
     if not count:
         newest = files[-1]
         raise RestoreError(
-            f"{newest.row.served_name} has {format_size(newest.size)}, and reserve-data-size "
-            f"leaves {format_size(room)} for the log",
+            f"the newest binlog file to restore, {newest.row.served_name}, has "
+            f"{format_size(newest.size)}, and reserve-data-size leaves {format_size(room)} for "
+            "the log",
             hint="Make reserve-data-size larger.",
         )
     return files[-count:]

@@ -277,7 +277,8 @@ class RestoredLog:
             self._next_sequence,
         ):
             raise RestoreError(
-                f"{file.row.served_name} does not continue the previous file",
+                f"the archived binlog file {file.row.served_name} does not continue the previous "
+                "file",
                 hint=build_damaged_file_hint(self._plan, file),
             )
         if state.executed != file.after:

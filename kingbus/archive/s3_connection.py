@@ -106,7 +106,8 @@ class Connection:
             # Keep the previous boto3 session: the AWS credentials file may be only half written,
             # and the old credentials may still be valid.
             _log.warning(
-                "the changed files of the AWS SDK cannot be used: keeping the former credentials",
+                "the changed AWS credentials or config file cannot be used: keeping the former "
+                "credentials",
                 error=str(error),
             )
             self._reread_at = time.monotonic() + REREAD_SECONDS

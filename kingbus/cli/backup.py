@@ -19,7 +19,9 @@ from kingbus.cli.common.options import (
 from kingbus.cli.common.output import print_stderr, report_change, show_json, show_table
 
 backup_group = typer.Typer(
-    name="backup", help="Backups for which the archive keeps files.", no_args_is_help=True
+    name="backup",
+    help="Register database backups, so that the archive keeps the binlogs they need.",
+    no_args_is_help=True,
 )
 
 BackupNameArgument = Annotated[

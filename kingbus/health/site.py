@@ -2,8 +2,8 @@
 does no I/O.
 
 A summary answers four questions: which server is the primary, are commits safe, which server would
-take over, and are failover guards (`kingbus guard`) running. An answer is `ok` only with evidence;
-anything unknown is shown as unknown.
+take over, and are failover guards (`kingbus source guard`) running. An answer is `ok` only with
+evidence; anything unknown is shown as unknown.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

@@ -173,10 +173,10 @@ def _record_start_time(
     member: ClusterConnection, channel: str, source: DatabaseServerFacts
 ) -> None:
     """Store the start time of the source's mysqld in the cluster, so that a failover guard
-    (`kingbus guard`) that starts later can tell whether the source has restarted since.
+    (`kingbus source guard`) that starts later can tell whether the source has restarted since.
     """
-    # An API error is harmless, because a running `kingbus guard` stores the source's start time
-    # too.
+    # An API error is harmless, because a running `kingbus source guard` stores the source's start
+    # time too.
     with suppress(AdminApiError):
         body: EditInstance = {"address": source.address, "started": source.started}
         member.api.put_instances(body, channel=channel)

@@ -149,7 +149,7 @@ def _check_server_is_not_replica(server: Server, state: DatabaseServerFacts) -> 
         raise KingbusError(
             f"{state.address} is read-only and replicates from {links[0].address}, so it may be a "
             "replica. Nothing was changed",
-            hint="repeat this at the server to which applications write",
+            hint="repeat this at the server to which applications write, which is the source",
         )
 
 

@@ -97,7 +97,8 @@ def prove_acknowledgement(server: Server, undo: ExitStack, report: Callable[[str
         state.require_privileges(_TEST_COMMIT_PRIVILEGES)
         raise KingbusError(
             f"no commit has waited at {state.address}, so the acknowledgements could not be tested",
-            hint="repeat this while an application writes",
+            hint="repeat this while an application writes to the source, so that a commit "
+            "tests the relay's acknowledgements",
         )
     raise KingbusError(
         f"the relay's acknowledgements do not arrive at {state.address}, so commits would hang",

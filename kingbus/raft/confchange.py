@@ -112,10 +112,16 @@ class Changer:
         """
         draft = self._copy_configuration()
         if draft.outgoing:
-            raise ConfChangeError("can't apply simple config change in joint config")
+            raise ConfChangeError(
+                "can't apply simple config change in joint config: an earlier Raft membership "
+                "change is unfinished"
+            )
         self._apply_member_changes(draft, changes)
         if len(self._configuration.voters.incoming.voters ^ draft.incoming) > 1:
-            raise ConfChangeError("more than one voter changed without entering joint config")
+            raise ConfChangeError(
+                "a Raft membership change may alter more than one voter only through joint "
+                "consensus"
+            )
         return self._finalize_configuration(draft)
 
     def enter_joint(
@@ -129,7 +135,9 @@ class Changer:
         """
         draft = self._copy_configuration()
         if draft.outgoing:
-            raise ConfChangeError("config is already joint")
+            raise ConfChangeError(
+                "config is already joint: an earlier Raft membership change is unfinished"
+            )
         if not draft.incoming:
             raise ConfChangeError("can't make a zero-voter config joint")
         draft.outgoing = set(draft.incoming)

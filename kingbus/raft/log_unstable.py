@@ -151,7 +151,10 @@ class Unstable:
         if start == end:
             self.entries += entries
         elif start <= self.offset:
-            self._logger.info("replace the unstable entries from index %d", start)
+            self._logger.info(
+                "replacing all unwritten Raft log entries with the leader's entries from index %d",
+                start,
+            )
             self.entries = list(entries)
             self.offset = self.in_progress = start
         else:

@@ -261,7 +261,8 @@ class Raft:
             snapshot = self.log.snapshot()
         except SnapshotTemporarilyUnavailableError:
             self.logger.debug(
-                "%x failed to send snapshot to %x because snapshot is temporarily unavailable",
+                "node %x cannot send a Raft snapshot to node %x, because the snapshot is "
+                "temporarily unavailable",
                 self.id,
                 to,
             )
@@ -541,10 +542,18 @@ class Raft:
 
     def _start_election_if_allowed(self, *, pre_vote: bool, transfer: bool = False) -> None:
         if self.role is Role.LEADER:
-            self.logger.debug("%x ignoring MsgHup because already leader", self.id)
+            self.logger.debug(
+                "node %x ignores a request to start a Raft election, because it is already the "
+                "leader",
+                self.id,
+            )
             return
         if not self.is_promotable:
-            self.logger.warning("%x is unpromotable and can not campaign", self.id)
+            self.logger.warning(
+                "node %x cannot start a Raft election, because it is not a voter or is "
+                "installing a snapshot",
+                self.id,
+            )
             return
         if self.log.has_unapplied_conf_change():
             self.logger.warning(
@@ -715,8 +724,9 @@ class Raft:
             or entries[-1].index != message.index + len(entries)
         ):
             raise MalformedMessageError(
-                f"append from {message.from_:x} after index {message.index} has entries "
-                f"{entries[0].index} to {entries[-1].index}, {len(entries)} in all"
+                f"the Raft append message from node {message.from_:x} should continue after index "
+                f"{message.index}, but has {len(entries)} entries with indexes {entries[0].index} "
+                f"to {entries[-1].index}"
             )
         if message.index < self.log.committed:
             self._queue_message(
@@ -869,7 +879,10 @@ class Raft:
         if self.config.read_only_option is ReadOnlyOption.LEASE_BASED:
             # Ignore the request to forget the Raft leader. This node could then vote at once, but
             # lease-based reads rely on no new leader being elected within an election timeout.
-            self.logger.error("ignoring MsgForgetLeader due to ReadOnlyLeaseBased")
+            self.logger.error(
+                "ignoring a request to forget the Raft leader, because lease-based reads are "
+                "enabled"
+            )
             return
         if self.leader_id != NONE:
             self.logger.info(

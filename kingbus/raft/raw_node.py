@@ -81,7 +81,7 @@ class RawNode:
         """
         raft = self._raft
         if not peers:
-            raise RaftError("must provide at least one peer to bootstrap")
+            raise RaftError("must provide at least one peer to bootstrap a Raft cluster")
         if raft.log.last_index() != 0:
             raise RaftError("can't bootstrap a nonempty log")
         # Forget the Raft term, vote and commit index that were last handed to the caller, so that
@@ -124,9 +124,13 @@ class RawNode:
             if kind in RESPONSE_MESSAGES and message.from_ not in self._raft.progress:
                 raise StepPeerNotFoundError
             if kind in VOTES and message.term == 0:
-                raise MalformedMessageError(f"{kind} from {message.from_:x} has no term")
+                raise MalformedMessageError(
+                    f"the Raft message {kind} from node {message.from_:x} has no term"
+                )
             if kind is MessageType.PROP and not message.entries:
-                raise MalformedMessageError(f"{kind} from {message.from_:x} has no entries")
+                raise MalformedMessageError(
+                    f"the Raft proposal {kind} from node {message.from_:x} has no entries"
+                )
         self._raft.step(message)
 
     def campaign(self) -> None:

@@ -186,13 +186,15 @@ def plan_recovery(
         raise PlanError(
             "the backup contains transactions that the source "
             f"never sent: {_abbreviate_gtid_set(unknown)}",
-            hint="check whether it is a backup of another server, or of one with its own writes",
+            hint="check whether it is a backup of another server, or of a replica that was "
+            "written to directly",
         )
     if later := _find_gtids_after_end(backup, target, executed):
         raise PlanError(
             "the recovery's end point is too early, because the backup was taken after that end: "
             f"it already contains {_abbreviate_gtid_set(later)}",
-            hint="restore an older backup",
+            hint="restore an older backup, taken before the point at which the recovery "
+            "should stop",
         )
     _check_skipped_gtids(backup, target, left_out)
     needed = find_missing_gtids(backup, target).subtract(left_out)
@@ -265,7 +267,8 @@ def _check_skipped_gtids(backup: GtidSet, target: GtidSet, left_out: GtidSet) ->
         raise PlanError(
             f"{_abbreviate_gtid_set(had)} cannot be left out: the backup contains it, so the "
             "restored server already has its changes",
-            hint="restore an older backup",
+            hint="restore an older backup, taken before the transactions that you want to "
+            "leave out",
         )
 
 

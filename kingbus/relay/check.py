@@ -92,7 +92,8 @@ def _initial_state(database: StateStore, log: LogStore, stored: RelayState) -> R
     start = database.start(stored.channel, stored.files[0].ordinal)
     if start is None:
         raise StateDiffersError(
-            f"the database lacks the state at the start of file {stored.files[0].served_name}"
+            "the node's database lacks the saved relay state for the start of binlog file "
+            f"{stored.files[0].served_name}"
         )
     return RelayState.from_record(stored.rebuild_state_at_oldest_file(start))
 

@@ -284,7 +284,8 @@ class ReplicaTracker:
             )
         if need.seen_seconds_ago <= RECENTLY_ATTACHED_SECONDS and not need.dump_refusal_reason:
             raise ReplicaStillAttachedError(
-                f"replica {replica} is attached, or was a moment ago",
+                f"replica {replica} is attached to a relay node, or was a moment ago, so it "
+                "cannot be forgotten",
                 hint="On the replica: STOP REPLICA; RESET REPLICA ALL",
             )
         files = find_channel_by_number(self._channels(), channel).state.files

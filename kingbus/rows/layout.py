@@ -133,4 +133,4 @@ def column_value_size(type_: int, metadata: int, digits: int = 0) -> ColumnValue
         return second, 0
     if type_ == _STRING:
         return 0, 2 if char_bytes(metadata) > 0xFF else 1
-    raise MalformedEventError(f"a column of the unknown type {type_}")
+    raise MalformedEventError(f"a binlog row event has a column of the unknown type {type_}")

@@ -30,9 +30,9 @@ class CertificateRefusedError(ServerRefusedError):
 
 
 class UnapprovedAddressError(ServerRefusedError):
-    """The automatic failover process (`kingbus guard`) did not connect to a database server's
-    address, because no administrator has approved that address. The server's state is therefore
-    unknown.
+    """The automatic failover process (`kingbus source guard`) did not connect to a database
+    server's address, because no administrator has approved that address. The server's state is
+    therefore unknown.
     """
 
 
@@ -64,7 +64,7 @@ class LoginPolicy:
 
     def context(self) -> ssl.SSLContext:
         """Build the TLS context for one login at a database server. The CA file is read on every
-        call, so that a long-running process such as `kingbus guard` notices a replaced file.
+        call, so that a long-running process such as `kingbus source guard` notices a replaced file.
         """
         context = create_bare_tls_context(self.tls_options)
         if self.ca_file is not None:

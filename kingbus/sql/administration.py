@@ -75,8 +75,8 @@ class ClusterAdministration(Protocol):
         """Store the source's address and credentials without starting replication. Raises MySQL
         error 3021 while replication runs.
 
-        The automatic failover processes (`kingbus guard`) send their password to a new address only
-        if an administrator (`is_admin`) has set it.
+        The automatic failover processes (`kingbus source guard`) send their password to a new
+        address only if an administrator (`is_admin`) has set it.
         """
         ...
 

@@ -1,4 +1,5 @@
-"""Keeps the list of database addresses at which the failover guards (`kingbus guard`) may log in.
+"""Keeps the list of database addresses at which the failover guards (`kingbus source guard`) may
+log in.
 
 An administrator must approve each address, because any server that answers there can ask for a
 guard's password, and a user with the role `operate` can record any address.
@@ -45,7 +46,7 @@ def update_approved_addresses(
     stores_list: bool = False,
 ) -> None:
     """Edit the list of database addresses at which the automatic failover processes (`kingbus
-    guard`) may log in.
+    source guard`) may log in.
 
     The list is changed in place in `choice`, so pass a copy. By default every known server's
     address is implicitly approved; an explicit list is written only if the addresses change, or if

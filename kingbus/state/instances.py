@@ -157,7 +157,7 @@ def _with_identity(entry: DatabaseInstance, identity: str) -> DatabaseInstance:
 
 def list_sources_to_rejoin(choice: SourceChoice) -> list[str]:
     """List the addresses of the former sources that became unreachable in a failover, and that
-    `kingbus guard` may rewind and attach as replicas when they return.
+    `kingbus source guard` may rewind and attach as replicas when they return.
     """
     left_alone = {each.address for each in choice.instances if each.held or each.is_wiped}
     lost = [old.address for old in choice.retired if old.awaits_rejoin]
@@ -165,8 +165,8 @@ def list_sources_to_rejoin(choice: SourceChoice) -> list[str]:
 
 
 def stays_closed(choice: SourceChoice | None) -> bool:
-    """Return whether automatic failover (`kingbus guard`) must leave a restarted source read-only,
-    because the source may have lost rows.
+    """Return whether automatic failover (`kingbus source guard`) must leave a restarted source
+    read-only, because the source may have lost rows.
 
     The guard replaces such a source with a replica instead of making it writable. This applies
     until a guard has seen the source in use after the restart.
@@ -180,7 +180,7 @@ def stays_closed(choice: SourceChoice | None) -> bool:
 
 def in_maintenance(choice: SourceChoice, now: float) -> bool:
     """Return whether a maintenance period is in effect at the Unix time `now`. During maintenance,
-    automatic failover (`kingbus guard`) must not change any database server.
+    automatic failover (`kingbus source guard`) must not change any database server.
     """
     return now < choice.maintenance_until
 
@@ -282,8 +282,8 @@ def record_source_writable(choice: SourceChoice) -> None:
 
 
 def _clear_awaits_rejoin(choice: SourceChoice, identity: str) -> None:
-    """Stop automatic failover (`kingbus guard`) from rewinding the former source with the server
-    UUID `identity` and attaching that server as a replica.
+    """Stop automatic failover (`kingbus source guard`) from rewinding the former source with the
+    server UUID `identity` and attaching that server as a replica.
     """
     for old in choice.retired:
         if old.server_uuid == identity:

@@ -49,8 +49,8 @@ def get_last_failover_time(choice: SourceChoice) -> int:
 
 
 def format_cool_down_message(seconds: float) -> str:
-    """Format the message with which the failover guard (`kingbus guard`) reports that it is pausing
-    after a failover.
+    """Format the message with which the failover guard (`kingbus source guard`) reports that it is
+    pausing after a failover.
 
     Do not change the wording: `parse_cool_down` matches it, and guards of version 0.3.0 send the
     same text.
@@ -60,8 +60,8 @@ def format_cool_down_message(seconds: float) -> str:
 
 def parse_cool_down(obstacle: str) -> int | None:
     """Return N if `obstacle` is the message "the guard pauses for N s after a failover
-    (--cool-down)", which `kingbus guard` reports while it waits between failovers. Returns None for
-    any other text.
+    (--cool-down)", which `kingbus source guard` reports while it waits between failovers. Returns
+    None for any other text.
     """
     found = re.search(r"[0-9]{1,10}", obstacle)
     return int(found[0]) if found and obstacle == format_cool_down_message(int(found[0])) else None

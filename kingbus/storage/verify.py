@@ -137,7 +137,10 @@ def _check_segment_end(
         raise CorruptRecordError(path, replay.end, replay.fault or "zeros where a record should be")
     if read_footer(files, fd) != (replay.index, replay.end):
         raise CorruptRecordError(
-            path, replay.end, "the index at the segment's end is damaged; all entries are intact"
+            path,
+            replay.end,
+            "the index of entry offsets at the end of this segment file is damaged; all "
+            "entries are intact",
         )
     last = after.first_index - 1
     if replay.index.last_index < last or (

@@ -209,7 +209,9 @@ class FrameBuffer:
         begin = self._start + FRAME_HEADER_BYTES
         body = memoryview(self._data)[begin : begin + length].toreadonly()
         if frame_checksum(kind, body) != checksum:
-            raise FrameError(f"{kind.name} frame of {length} bytes: checksum mismatch")
+            raise FrameError(
+                f"the peer's {kind.name} frame of {length} bytes has a checksum mismatch"
+            )
         self._start += self._needed
         self._needed = FRAME_HEADER_BYTES
         return Frame(kind, body)

@@ -1,5 +1,5 @@
 """The routes `GET /binlog/ranges` and `/binlog/since`, which stream the binlog events that `kingbus
-undo` needs to reverse transactions.
+recover undo` needs to reverse transactions.
 """
 
 import base64

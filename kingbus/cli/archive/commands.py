@@ -84,7 +84,8 @@ _ConfigFileOption = Annotated[
 _KeyFileOption = Annotated[
     Path | None,
     typer.Option(
-        "--key-file", help="The key file for an archive in a directory, instead of --config."
+        "--key-file",
+        help="The encryption key file for an archive in a directory; use instead of --config.",
     ),
 ]
 _KEY_COLUMNS = {
@@ -143,7 +144,10 @@ def import_files(
     to: Annotated[str, typer.Option(help="The archive: s3://BUCKET/PREFIX or a directory.")],
     config: Annotated[
         Path | None,
-        typer.Option(help="Configuration file with the archive's keys and compression."),
+        typer.Option(
+            help="Configuration file with the archive's credentials, encryption keys and "
+            "compression setting."
+        ),
     ] = None,
     first_file: Annotated[
         str, typer.Option(help="First binlog file to import; earlier files are left out.")
@@ -235,7 +239,11 @@ def verify(
     ] = None,
     config: Annotated[
         Path | None,
-        typer.Option("--config", help="Configuration file with the archive's keys, for --from."),
+        typer.Option(
+            "--config",
+            help="Configuration file with the archive's credentials and encryption keys; "
+            "required with --from.",
+        ),
     ] = None,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFile = None,

@@ -51,7 +51,9 @@ def imported(
     if not os.path.isdir(directory):  # noqa: PTH112 - never raises
         raise UsageError(f"{directory} is not a directory")
     if folder is not None and folder.resolve() == directory.resolve():
-        raise UsageError("--to must name another directory than the one with the files")
+        raise UsageError(
+            "--to must name another directory than the one with the binlog files to import"
+        )
     if folder is None or os.path.lexists(folder):
         # Open the destination archive now, so that a wrong encryption key is reported before the
         # slow check of all binlog files.

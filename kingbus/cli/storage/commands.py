@@ -232,7 +232,10 @@ def recover(
     print_stderr(f"{member.name} is the only voter of the new cluster {cluster_id:x}")
     print_remaining_steps(
         [
-            "never start an old member again: a majority of them would form the old cluster",
+            (
+                "never start an old member again: a majority of the old members would bring back the "
+                "old cluster beside the new one"
+            ),
             (
                 f"start {member.name} with its existing configuration; "
                 "the source, the users and the "

@@ -102,8 +102,8 @@ def _find_effects_of_source_faults(
 
     unready, readiness = _find_finding(findings, name, "failover-unready"), source.get("failover")
     if unready is None or not (readiness and readiness["guards"]):
-        # If no failover guard (`kingbus guard`) is running, the unavailable failover is a problem
-        # of its own, and not a consequence of another fault.
+        # If no failover guard (`kingbus source guard`) is running, the unavailable failover is a
+        # problem of its own, and not a consequence of another fault.
         return
     yield unready, stopped, ""
     if unready.action.startswith(LIST_INSTANCES_COMMAND):

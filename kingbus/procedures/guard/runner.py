@@ -230,7 +230,8 @@ class FailoverGuard:
             obstacle = view["obstacle"] or f"confirmed commits are not safe: {doubt}"
             return view | {"obstacle": obstacle}
         # Nothing suggests commits without semi-sync, so count the source as safe up to now. The
-        # relay is reachable, so `kingbus semi-sync off` would have notified the relay directly.
+        # relay is reachable, so `kingbus source semi-sync off` would have notified the relay
+        # directly.
         if not doubt:
             self._testimony.update_evidence(
                 source, lambda each: each if each.seen else each.reset_as_safe(now)

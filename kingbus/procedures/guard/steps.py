@@ -242,7 +242,7 @@ class GuardStepExecutor:
                 source.force_read_only()
         elif do is GuardAction.PROTECT and status["semi_sync"]:
             semi_sync.enable_safe_semi_sync(server)
-            self.report(f"{entry.address} has restarted; semi-sync is on again")
+            self.report(f"the source {entry.address} has restarted; semi-sync is on again")
         elif do is GuardAction.OPEN and status["status"] == "running":
             server.execute_statements(statements.make_writable_statements(facts))
             self.report(f"{entry.address} has restarted with all commits, and is writable again")

@@ -1,5 +1,5 @@
-"""Polls each database server for the failover guard (`kingbus guard`) in a separate thread, so that
-one slow server never delays a failover.
+"""Polls each database server for the failover guard (`kingbus source guard`) in a separate thread,
+so that one slow server never delays a failover.
 """
 
 import time
@@ -157,7 +157,7 @@ class ServerWatcher:
         self._refused_pause = POLL_INTERVAL_SECONDS
         if facts.is_full:
             # Disconnect if the server has reached max_connections. This session may occupy the one
-            # connection reserved for administrators, which an operator needs to run `kingbus
+            # connection reserved for administrators, which an operator needs to run `kingbus source
             # semi-sync off` in an emergency.
             self.server.close()
         entry = replace(entry, suspect=entry.suspect or self.sight.row_loss_reason)
@@ -214,7 +214,7 @@ class ServerWatcher:
             )
         if facts.is_full:
             # Disconnect if the source has reached max_connections. This session may occupy the one
-            # connection reserved for administrators, which an operator needs to run `kingbus
+            # connection reserved for administrators, which an operator needs to run `kingbus source
             # semi-sync off` in an emergency.
             self.server.close()
         return POLL_INTERVAL_SECONDS if facts.is_full else SEMI_SYNC_POLL_SECONDS
@@ -226,8 +226,8 @@ class ServerWatcher:
         one poll.
 
         While the relay is connected to the source (`is_heard`), the relay checks the settings
-        itself. The poll then counts as evidence against semi-sync only if `kingbus semi-sync off`
-        is running at the source.
+        itself. The poll then counts as evidence against semi-sync only if `kingbus source semi-sync
+        off` is running at the source.
         """
         if entry.identity not in {"", facts.uuid}:
             return

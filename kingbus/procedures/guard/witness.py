@@ -1,14 +1,14 @@
 """Lets the failover guard track whether the source may have confirmed commits that the relay never
 received. This module does no I/O.
 
-While the relay is down, an operator may run `kingbus semi-sync off` to unblock the source. The
-relay cannot be notified, and later still believes that it has every confirmed commit. If the source
-then dies, a failover would lose all commits made since. The guard therefore watches the source
-itself, and reports its observations to the relay before it promotes a server.
+While the relay is down, an operator may run `kingbus source semi-sync off` to unblock the source.
+The relay cannot be notified, and later still believes that it has every confirmed commit. If the
+source then dies, a failover would lose all commits made since. The guard therefore watches the
+source itself, and reports its observations to the relay before it promotes a server.
 
-`kingbus semi-sync off` announces itself at the source for `GUARD_WARNING_SECONDS` before it changes
-anything. So the guard either sees the announcement, or has had no answer for that long. All times
-are Unix times.
+`kingbus source semi-sync off` announces itself at the source for `GUARD_WARNING_SECONDS` before it
+changes anything. So the guard either sees the announcement, or has had no answer for that long. All
+times are Unix times.
 """
 
 from dataclasses import dataclass, replace
@@ -46,7 +46,7 @@ class SemiSyncEvidence:
     ) -> "SemiSyncEvidence":
         """Return this record of whether semi-sync has stayed on at the source, updated with the
         server state `facts` that was polled at the time `now`. `has_notice` means that `kingbus
-        semi-sync off` is running at the source.
+        source semi-sync off` is running at the source.
         """
         holds = facts.semi_sync is not None and facts.semi_sync.holds_commits
         if has_notice or (facts.is_writable and not holds):

@@ -78,5 +78,8 @@ def _old_source_notes(
             "is on no other server"
         )
     if state.dialect.is_mariadb and "tx_read_only" not in state.guards:
-        notes.append(f"read_only does not stop administrators at {old.address}")
+        notes.append(
+            "read_only does not stop users with administrator privileges from writing at the old "
+            f"source {old.address}"
+        )
     return notes if state.links else [*notes, rejoin]

@@ -101,9 +101,9 @@ class _RelayOutageError(ConcurrentPromotionError):
     """The failover guard suspends a promotion without undoing it, because the kingbus cluster is
     down.
 
-    An operator may run `kingbus semi-sync off` during the outage, after which a failover could lose
-    commits. Only the guard's main loop detects that, so the main loop decides whether the promotion
-    continues.
+    An operator may run `kingbus source semi-sync off` during the outage, after which a failover
+    could lose commits. Only the guard's main loop detects that, so the main loop decides whether
+    the promotion continues.
     """
 
 
@@ -626,7 +626,7 @@ class Promotion:
         source = self._olds[old.address]
         if step.kind is StepKind.EXPEL:
             source.kill_blocked_writers()
-            self._report(f"ended the sessions that still wrote at {old.address}")
+            self._report(f"ended the sessions that still wrote at the old source {old.address}")
             return ""
         self._record_settings_before_fence(
             source, old.state, scene, is_primary=old in scene.upstreams or not scene.upstreams
@@ -724,7 +724,7 @@ class Promotion:
             statements.attach_to_relay_statements(
                 new, links, self._relay.sources, node, user=user, password=password, tls=tls
             ),
-            f"attached {self._to} to the relay at {node}, as {user}",
+            f"attached {self._to} to the relay at {node}, as the temporary replication user {user}",
         )
 
     def _enable_candidate_semi_sync(self, scene: PromotionObservations) -> None:

@@ -414,7 +414,9 @@ def _lag_wait_step(scene: PromotionObservations) -> PromotionStep:
     verdict, address = scene.verdict, scene.new.address
     if not verdict.missing:
         return PromotionStep(
-            StepKind.WAIT, f"{address} applies what it has received from the old source"
+            StepKind.WAIT,
+            f"{address} applies what it has received from the old source, and is promoted "
+            "once its relay log is empty",
         )
     parts = [f"{address} lacks {verdict.missing:,} transactions"]
     if verdict.seconds_behind:

@@ -383,7 +383,8 @@ def backup_gtid_statements(status: TargetStatus, backup: GtidSet) -> list[str]:
         raise TargetError(
             "the server has transactions that are not in the backup: "
             f"{escape_and_truncate(str(unknown), _GTID_TEXT_CHARS_MAX)}",
-            hint="check that it was restored from this backup",
+            hint="check that it was restored from this backup, and that the address names "
+            "the restored server",
         )
     return reset_gtid_statements(status, backup)
 

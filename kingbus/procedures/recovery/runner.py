@@ -220,7 +220,8 @@ class PointInTimeRecovery:
         if given_up := abandoned_gtids_of_plan(plan):
             names = escape_and_truncate(str(given_up), evidence.GTID_SET_CHARS_MAX)
             self._report(
-                f"{names} is left out: after a failover, the source that followed never applied it"
+                f"{names} is left out of the recovery: a former source committed these "
+                "transactions, but after a failover the new source never applied them"
             )
         self.verification.warn(
             *warnings.recovery_target_warnings(plan), *warnings.skipped_transaction_warnings(plan)
@@ -442,7 +443,10 @@ class PointInTimeRecovery:
                 )
                 if starts > REPLICATION_RESTARTS_MAX:
                     assert replication is not None, "it was started"
-                    raise TargetError(f"the server does not replicate: {replication.receive_error}")
+                    raise TargetError(
+                        "the server does not replicate from the relay, despite repeated restarts "
+                        f"of its replication: {replication.receive_error}"
+                    )
                 self._perform_replication_step(
                     step, stage, nodes.current_address, executed, replication
                 )

@@ -352,7 +352,10 @@ class RecoveryVerifier:
                 self._history, self._target, plan, at, is_wanted
             )
         except KingbusError as error:
-            self.warn(f"the server's rows could not be compared with the log: {error}")
+            self.warn(
+                "the server's rows could not be compared with the log to verify the recovery: "
+                f"{error}"
+            )
             return RowSampleResult()
 
     def _compare_rows_at_end(self, plan: RecoveryPlanData, scope: RecoveryScope | None) -> None:

@@ -101,7 +101,10 @@ def no_snapshot_warnings(backup: BackupContents, mistaken_after: str | None) -> 
 
 def recovery_target_warnings(plan: RecoveryPlanData) -> Iterator[str]:
     if not plan["certain"]:
-        yield f"what the source committed after {plan['received_until']} may be missing"
+        yield (
+            f"transactions that the source committed after {plan['received_until']} may be "
+            "missing from the recovered data"
+        )
     if plan.get("doubt"):
         yield plan["doubt"]
     if earlier := plan.get("left_out_earlier"):

@@ -200,7 +200,8 @@ class RelayReplicationSetup:
         if len(nodes) > 1 and not (dialect.has_source_lists or self._listeners):
             self._report(
                 f"note: if its kingbus node fails, {server.address} moves to another node only "
-                "while `kingbus guard` runs; use --listener to attach servers to a load balancer "
+                "while `kingbus source guard` runs; use --listener "
+                "to attach servers to a load balancer "
                 "instead"
             )
 

@@ -488,7 +488,10 @@ class Rejoin:
                 f"{', '.join(sorted(use.kinds))} in {count}"
             )
         if log.why_not_undoable:
-            self._report(f"  they cannot be taken back: {log.why_not_undoable}")
+            self._report(
+                "  they cannot be taken back, so the server needs a fresh copy of the data: "
+                f"{log.why_not_undoable}"
+            )
         reader = "mariadb-binlog" if self._server.dialect().is_mariadb else "mysqlbinlog"
         self._report(
             f"saved the unreplicated transactions to a file; to see their rows: {reader} -v "

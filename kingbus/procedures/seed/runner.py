@@ -366,7 +366,10 @@ class ServerSeeder:
                 f"{self._address} leads to another server now than when this command began"
             )
         if not self._server.acquire_named_lock(SEED_LOCK_NAME, seconds=2):
-            raise KingbusError(f"another command is seeding {self._address}")
+            raise KingbusError(
+                f"another command is seeding {self._address}, that is, overwriting it with a copy "
+                "of another server"
+            )
         self._server.ask(f"SET SESSION wait_timeout = {int(clone.COPY_SECONDS_MAX)}")
 
     def _choose_donor(

@@ -5,7 +5,7 @@ failover guards that it is about to switch semi-sync off at the source.
 from typing import Final
 
 SEMI_SYNC_OFF_LOCK_NAME: Final = "kingbus_semi_sync_off"
-"""The name of the GET_LOCK lock that `kingbus semi-sync off` holds at the source to warn the
+"""The name of the GET_LOCK lock that `kingbus source semi-sync off` holds at the source to warn the
 failover guards.
 """
 GUARD_WARNING_SECONDS: Final = 3.0

@@ -125,7 +125,7 @@ class PromotionRelayClient:
 
     def allow_guard_to_undo_fence(self, relay: RelayState, source: DatabaseServerFacts) -> None:
         """Before a promotion makes the source read-only, record in the cluster that the failover
-        guard (`kingbus guard`) may make it writable again if the promotion is cancelled.
+        guard (`kingbus source guard`) may make it writable again if the promotion is cancelled.
 
         Nothing is recorded if an operator has made the source read-only, because the guard must not
         override that.
@@ -162,8 +162,8 @@ class PromotionRelayClient:
         """Save the start time of the source's mysqld in the cluster if the source is writable, so
         that the failover guard can recognize a later restart.
         """
-        # An API error is harmless, because a running `kingbus guard` stores the source's start time
-        # too.
+        # An API error is harmless, because a running `kingbus source guard` stores the source's
+        # start time too.
         with suppress(AdminApiError):
             if relay.keeps_instances and source.is_writable:
                 body: EditInstance = {"address": source.address, "started": source.started}

@@ -84,7 +84,8 @@ class ShadowTables:
         self._check_hidden_triggers()
         self._check_replacement_tables()
         return [
-            f"{shadow} is left out of the undo, since it only follows the changes of {table}"
+            f"{shadow} is left out of the undo, since it only follows the changes of {table} as "
+            "an online schema change's copy"
             for shadow, table in left.items()
         ]
 

@@ -152,7 +152,10 @@ class Verification:
                 f"{own.address} is {what}, so there is nothing to compare its data with", hint=hint
             )
         if own.dialect.flavor != other.dialect.flavor:
-            raise KingbusError("a MySQL server and a MariaDB server have no common GTID position")
+            raise KingbusError(
+                "a MySQL server cannot be compared with a MariaDB server, because they have no "
+                "common GTID position"
+            )
         for server in servers:
             server.require_privileges(REQUIRED_VERIFY_PRIVILEGES)
             if server.variables(["gtid_mode"]).get("gtid_mode", "ON") != "ON":

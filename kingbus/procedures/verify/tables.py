@@ -220,7 +220,8 @@ class TableComparison:
             totals, is_quiet = self._pair.read_with_occasional_catch_up(read)
             if any(is_unreadable for ((_, _, is_unreadable),) in totals):
                 raise _UndecidedError(
-                    "a JSON document exceeds max_allowed_packet; raise that limit"
+                    "a JSON document in the table exceeds the server's max_allowed_packet; raise "
+                    "that limit"
                 )
             seconds = max(self._pair.run_seconds, goal / 4)
             # If the source is being written to and uses statement-based logging, require the

@@ -102,7 +102,8 @@ class SourceAccess:
             raise source_unavailable_error("the relay has no source, or has not reached it yet")
         if not self.is_current_source(server):
             raise source_unavailable_error(
-                f"the history of {server.address} differs from the relay's"
+                f"the source {server.address} has a transaction history that differs from the "
+                "relay's binlog"
             )
         return server
 

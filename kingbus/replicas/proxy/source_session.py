@@ -232,7 +232,8 @@ class SourceSession:
                 await link.ask(setting)
         except MySQLError as error:
             raise SourceUnreachableError(
-                f"{link.address} refuses an earlier SET of this connection: {error}"
+                f"the source {link.address} refuses a SET statement that this client sent "
+                f"earlier: {error}"
             ) from error
         self._settings.clear()
 

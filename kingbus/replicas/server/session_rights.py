@@ -55,7 +55,9 @@ def error_if_dump_not_allowed(connection: Connection, server: ServerContext) -> 
 
 
 def _user_changed_error(user: ServerUser, option: str) -> MySQLError:
-    return internal_error(f"{option} of user {user.name} has changed; connect again")
+    return internal_error(
+        f"the option {option} of user {user.name} has changed since this login; connect again"
+    )
 
 
 def _current_user_account(

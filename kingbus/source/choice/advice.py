@@ -328,8 +328,9 @@ def _check_binlog_contents(info: SourceInfo, survey: SourceSurvey) -> Iterator[S
 def _check_binlog_row_metadata(
     info: SourceInfo, survey: SourceSurvey
 ) -> Iterator[SettingCheckResult]:
-    """Check `binlog_row_metadata`, and recommend FULL so that `kingbus undo` can match columns by
-    name. Another value causes no warning, because undoing a change usually works without the names.
+    """Check `binlog_row_metadata`, and recommend FULL so that `kingbus recover undo` can match
+    columns by name. Another value causes no warning, because undoing a change usually works without
+    the names.
     """
     name = "binlog_row_metadata"
     value = survey.variables.get(name, "").upper()

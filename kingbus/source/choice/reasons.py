@@ -1,5 +1,5 @@
-"""Builds the sentences that explain why the automatic failover process (`kingbus guard`) promoted
-one replica and not the others. This module does no I/O.
+"""Builds the sentences that explain why the automatic failover process (`kingbus source guard`)
+promoted one replica and not the others. This module does no I/O.
 """
 
 from collections.abc import Iterable, Mapping

@@ -255,9 +255,9 @@ class SourceMonitor:
             )
             if describe_data_loss_risk(choice, choice.server_uuid) and not is_replica:
                 action = "it may have lost rows, so do not make it writable: see `kingbus doctor`"
-            # If a failover guard (`kingbus guard`) watches this source, advise waiting for it.
-            # Unlike a manual SET read_only = OFF, the guard enables semi-sync before it makes the
-            # source writable.
+            # If a failover guard (`kingbus source guard`) watches this source, advise waiting for
+            # it. Unlike a manual SET read_only = OFF, the guard enables semi-sync before it makes
+            # the source writable.
             elif choice.is_guarded and not is_replica:
                 wait = "wait for a guard to make it writable"
                 if in_maintenance(choice, time.time()):

@@ -151,8 +151,8 @@ def known_loss(choice: SourceChoice, config: SourceConfig, *, unseen_seconds: fl
 
 
 def explain_no_automatic_failover(choice: SourceChoice, config: SourceConfig | None) -> str:
-    """Return why the automatic failover process (`kingbus guard`) may not replace the source, or ""
-    if a failover would lose no commits.
+    """Return why the automatic failover process (`kingbus source guard`) may not replace the
+    source, or "" if a failover would lose no commits.
 
     A source behind a network partition keeps running, so its commits must wait for semi-sync
     without timing out.

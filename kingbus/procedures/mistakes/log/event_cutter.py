@@ -75,7 +75,9 @@ class EventSplitter:
 
     def _verify_event_checksum(self, crc: int) -> None:
         if self.has_checksums and crc != CRC32_RESIDUE:
-            raise MalformedEventError(f"an event of {self.name} has a wrong checksum")
+            raise MalformedEventError(
+                f"a binlog event in {self.name} has a wrong checksum, so the data is corrupt"
+            )
 
     def _decompress_payload_bytes(self, part: bytes) -> None:
         inner = self._inner
@@ -88,7 +90,9 @@ class EventSplitter:
         if not self._payload_left:
             self._verify_event_checksum(self._crc)
             if not self._payload.is_complete:
-                raise MalformedEventError(f"the compressed events of {self.name} are truncated")
+                raise MalformedEventError(
+                    f"a compressed transaction in the binlog data of {self.name} is truncated"
+                )
 
 
 def _first_event_size(events: bytearray) -> int:
