@@ -24,7 +24,7 @@ _PACKAGE_DIRECTORY: Final = Path(__file__).parent
 _DIGESTED_FILE_SUFFIXES: Final = frozenset({".py", ".html", ".css", ".js"})
 
 
-def of_files(package: Path = _PACKAGE_DIRECTORY) -> str:
+def version_from_file_digest(package: Path = _PACKAGE_DIRECTORY) -> str:
     """Return a version string such as `0.4.0+src1a2b3c4d`, whose suffix is a hash of the package's
     source files. It identifies a build that has no git commit of its own.
     """
@@ -49,4 +49,4 @@ def program_version(package: Path = _PACKAGE_DIRECTORY) -> str:
         case [record]:
             return record.stem.removeprefix("kingbus-")
         case _:
-            return of_files(package)
+            return version_from_file_digest(package)

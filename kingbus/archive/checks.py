@@ -17,8 +17,8 @@ from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import DamagedObjectError, StoreError
 from kingbus.archive.extended_log import StateWithArchive
 from kingbus.archive.verify import (
+    ArchivedFileVerifier,
     ArchiveFault,
-    FileCheck,
     find_catalogue_faults,
     find_gap_before_local_log,
     index_files_by_name,
@@ -67,7 +67,7 @@ class ArchiveChecks:
         self._runner = runner
         self._refresh = refresh
         self._one = trio.Lock()
-        self._running: FileCheck | None = None
+        self._running: ArchivedFileVerifier | None = None
 
     def purged(self) -> GtidSet:
         """Return the GTIDs that are neither in the archive nor in the relay's local binlog
@@ -107,10 +107,10 @@ class ArchiveChecks:
                 return None
             running = self._running
             if running is None or running.file != file or running.next_chunk != chunk:
-                running = self._running = FileCheck(file, next_chunk=chunk)
+                running = self._running = ArchivedFileVerifier(file, next_chunk=chunk)
             return await self._verify_next_chunks(running)
 
-    async def _verify_next_chunks(self, running: FileCheck) -> ChunkVerificationResult:
+    async def _verify_next_chunks(self, running: ArchivedFileVerifier) -> ChunkVerificationResult:
         size, end = 0, trio.current_time() + PART_SECONDS
         try:
             while not running.is_done and (not size or trio.current_time() < end):

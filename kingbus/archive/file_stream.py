@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.errors import DamagedObjectError
-from kingbus.binlog.artificial import fake_rotate, heartbeat_v2
+from kingbus.binlog.artificial import build_fake_rotate_event, build_heartbeat_v2_event
 from kingbus.binlog.errors import SourceError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EVENT_SIZE_OFFSET, FILE_MAGIC, FIRST_EVENT_POSITION, HEADER_BYTES
@@ -218,7 +218,9 @@ class FilePackets:
                 raise self._damage_error("is not a binlog file")
             at = self._position = FIRST_EVENT_POSITION
             yield self._wrap_event_in_packet(
-                fake_rotate(self._row.name, FIRST_EVENT_POSITION, server_id=1, crc=False)
+                build_fake_rotate_event(
+                    self._row.name, FIRST_EVENT_POSITION, server_id=1, crc=False
+                )
             )
         while True:
             while self._packet_left and at < len(unread):
@@ -243,7 +245,7 @@ class FilePackets:
             return b""
         following = f"after {self._row.name}"
         return self._wrap_event_in_packet(
-            fake_rotate(following, FIRST_EVENT_POSITION, server_id=1, crc=self._crc)
+            build_fake_rotate_event(following, FIRST_EVENT_POSITION, server_id=1, crc=self._crc)
         )
 
     def _damage_error(self, why: str) -> DamagedObjectError:
@@ -268,7 +270,9 @@ class FilePackets:
                 break
             if self._gaps and self._position == self._gaps[0][0]:
                 self._position = self._gaps.pop(0)[1]
-                beat = heartbeat_v2(self._row.name, self._position, server_id=1, crc=self._crc)
+                beat = build_heartbeat_v2_event(
+                    self._row.name, self._position, server_id=1, crc=self._crc
+                )
                 gathered.append(self._wrap_event_in_packet(beat))
             self._position += size
             if is_large:

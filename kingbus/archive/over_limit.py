@@ -56,7 +56,8 @@ def _describe_cause_and_action(excess: OverLimitReport) -> tuple[str, str, str]:
             return (
                 f"backup {name} needs these binlog files to be rolled forward",
                 (
-                    "register a newer backup if there is none, then release the old backup's binlog "
+                    "register a newer backup if there is none, "
+                    "then release the old backup's binlog "
                     f"files with `{forget}`"
                 ),
                 "",

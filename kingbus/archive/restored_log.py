@@ -67,7 +67,7 @@ _Ts = TypeVarTuple("_Ts")
 _T = TypeVar("_T")
 
 
-class RestoredLog:
+class RestoredLogWriter:
     """Restores archived binlog files into a new node's empty Raft log and empty state database."""
 
     def __init__(

@@ -26,7 +26,7 @@ from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError, NoC
 from botocore.exceptions import ConnectionError as NoConnectionError
 
 from kingbus.archive.errors import ConflictError, StoreError
-from kingbus.archive.s3_connection import READ_SECONDS_MAX, Connection
+from kingbus.archive.s3_connection import READ_SECONDS_MAX, S3ClientProvider
 from kingbus.inputs.reasons import describe_connection_failure
 from kingbus.log import get_logger
 from kingbus.security.secrets import Secret
@@ -73,7 +73,7 @@ class S3Store:
         self._unfinished: dict[str, _UnfinishedUpload] = {}
         """The unfinished S3 multipart uploads that this process began or resumed, by object key."""
         self._says_denied = True
-        self._connection = Connection(endpoint, region, access_key, secret_key)
+        self._connection = S3ClientProvider(endpoint, region, access_key, secret_key)
         if access_key:
             try:
                 self._connection.client()

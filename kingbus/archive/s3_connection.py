@@ -40,7 +40,7 @@ _AWS_CONFIG_FILE_DEFAULTS: Final = {
 _log = get_logger("archive")
 
 
-class Connection:
+class S3ClientProvider:
     """Provides the AWS SDK's clients for one store. An empty `endpoint` means Amazon S3.
 
     Without an access key, the SDK searches for credentials in the environment, in its own files,

@@ -109,7 +109,7 @@ def _build_gap_fault(file: ArchivedFile, following: FileRow, before: GtidSet) ->
     )
 
 
-class FileCheck:
+class ArchivedFileVerifier:
     """Verifies one archived file, chunk by chunk. The whole file's SHA-256 is checked only if
     verification starts at the first chunk.
     """

@@ -44,7 +44,7 @@ def build_event(
     return append_crc(event) if crc else event
 
 
-def fake_rotate(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
+def build_fake_rotate_event(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
     """Build the artificial ROTATE event that tells a replica from which binlog file and position
     the following events come.
 
@@ -89,7 +89,7 @@ def _has_crc(event: BytesLike) -> bool:
     return len(event) > HEADER_BYTES + 57 + described.event_types
 
 
-def heartbeat_v1(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
+def build_heartbeat_v1_event(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
     """Build a heartbeat of type 27, whose header holds only the lower 32 bits of the position."""
     return build_event(
         EventType.HEARTBEAT,
@@ -100,7 +100,7 @@ def heartbeat_v1(file_name: str, position: int, *, server_id: int, crc: bool) ->
     )
 
 
-def heartbeat_v2(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
+def build_heartbeat_v2_event(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
     """Build a heartbeat of type 41, whose body holds the file name and the full position."""
     name = file_name.encode("utf-8")
     number = _encode_lenenc_int(position)

@@ -72,7 +72,7 @@ _CLASS_OF_TYPE: Final = {
     EventType.HEARTBEAT_V2: EventClass.IGNORE,
 }
 
-CLASS_OF_TYPE: Final[EventCodeArray] = np.full(256, EventClass.IGNORE, dtype=np.uint8)
+EVENT_CLASS_BY_TYPE_CODE: Final[EventCodeArray] = np.full(256, EventClass.IGNORE, dtype=np.uint8)
 """A lookup table from a binlog event's type code to its role in delimiting transactions
 (`EventClass`). Callers refine the role of a QUERY from its statement, and of a MariaDB GTID from
 its flags.
@@ -80,10 +80,10 @@ its flags.
 Unknown types from newer servers are allowed anywhere. If such a type starts transactions, the
 following events appear to be outside any transaction, which is an error.
 """
-CLASS_OF_TYPE[list(EventType)] = EventClass.STATEMENT
+EVENT_CLASS_BY_TYPE_CODE[list(EventType)] = EventClass.STATEMENT
 for _type, _class in _CLASS_OF_TYPE.items():
-    CLASS_OF_TYPE[_type] = _class
-CLASS_OF_TYPE.setflags(write=False)
+    EVENT_CLASS_BY_TYPE_CODE[_type] = _class
+EVENT_CLASS_BY_TYPE_CODE.setflags(write=False)
 
 
 def _make_class_lookup(*classes: EventClass) -> NDArray[np.bool_]:

@@ -118,7 +118,7 @@ class ChecksumMismatchError(SourceError):
     """An event's CRC32 is wrong. No part of the event was stored."""
 
 
-class GapError(SourceError):
+class PurgedTransactionsError(SourceError):
     """The source has purged transactions that the relay has not received yet, so continuing would
     leave a hole in the relayed binlog.
     """

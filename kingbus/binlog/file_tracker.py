@@ -11,8 +11,8 @@ from kingbus.binlog.batch_cutter import EventBatchAssembler
 from kingbus.binlog.errors import (
     DifferentFileError,
     DumpStartsMidFileError,
-    GapError,
     MalformedStreamError,
+    PurgedTransactionsError,
     SourceLostTailError,
     TruncatedTransactionError,
 )
@@ -167,7 +167,8 @@ class SourceFileTracker:
     def previous_gtids(self, event: memoryview) -> None:
         """Handle a file's PREVIOUS_GTIDS event.
 
-        Raises GapError if the source's earlier files have transactions that the relay lacks.
+        Raises PurgedTransactionsError if the source's earlier files have transactions that the
+        relay lacks.
         """
         state = self._state
         state.check_crc(event, EventType.PREVIOUS_GTIDS)
@@ -181,10 +182,10 @@ class SourceFileTracker:
             )
         previous = decode_previous_gtids(event, crc_bytes=state.reader.crc_bytes)
         # Check for missing transactions before clearing `expects_previous_gtids`. While that flag
-        # is set, the new file's first events are not written to the Raft log, so a GapError leaves
-        # no trace of the file.
+        # is set, the new file's first events are not written to the Raft log, so a
+        # PurgedTransactionsError leaves no trace of the file.
         if state.resume.gtid_mode and not state.resume.executed.contains(previous):
-            raise GapError(previous.subtract(state.resume.executed))
+            raise PurgedTransactionsError(previous.subtract(state.resume.executed))
         start = self._batches.builder.file_start
         assert start is not None
         start.previous_gtids = body
@@ -192,8 +193,8 @@ class SourceFileTracker:
 
     def gtid_list(self, event: memoryview) -> None:
         """Handle the GTID_LIST event at the start of a MariaDB binlog file, and record its GTIDs as
-        the file's PREVIOUS_GTIDS set. Raises GapError if the source's earlier files have
-        transactions that the relay lacks.
+        the file's PREVIOUS_GTIDS set. Raises PurgedTransactionsError if the source's earlier files
+        have transactions that the relay lacks.
         """
         state = self._state
         state.check_crc(event, EventType.GTID_LIST)
@@ -207,7 +208,7 @@ class SourceFileTracker:
             )
         last = position_in_gtid_list(event, crc_bytes=state.reader.crc_bytes)
         if state.domains.has_gap_before_file(previous, last):
-            raise GapError(previous.subtract(state.resume.executed))
+            raise PurgedTransactionsError(previous.subtract(state.resume.executed))
         start = self._batches.builder.file_start
         assert start is not None
         start.previous_gtids = previous.encode()

@@ -5,7 +5,7 @@ relay may store those packets in several Raft log entries.
 import numpy as np
 
 from kingbus.binlog.batch_cutter import EventBatchAssembler
-from kingbus.binlog.boundary import CLASS_OF_TYPE, EventClass, classify_query
+from kingbus.binlog.boundary import EVENT_CLASS_BY_TYPE_CODE, EventClass, classify_query
 from kingbus.binlog.errors import ChecksumMismatchError, EventTooLargeError, MalformedStreamError
 from kingbus.binlog.event_types import EventType, event_type_name
 from kingbus.binlog.events import query_text
@@ -39,7 +39,7 @@ class LargeEventParser:
             raise MalformedStreamError(
                 "the source sent an event before the FORMAT_DESCRIPTION of its file"
             )
-        code = int(CLASS_OF_TYPE[header.type])
+        code = int(EVENT_CLASS_BY_TYPE_CODE[header.type])
         if header.type == EventType.QUERY:
             text = query_text(event, crc_bytes=state.reader.crc_bytes, size=header.size)
             code = classify_query(text)

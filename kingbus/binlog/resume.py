@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from kingbus.binlog.batch import GtidRange
-from kingbus.binlog.boundary import CLASS_OF_TYPE, EventClass, EventCodeArray, IndexArray
+from kingbus.binlog.boundary import EVENT_CLASS_BY_TYPE_CODE, EventClass, EventCodeArray, IndexArray
 from kingbus.binlog.errors import DifferentFileError, SourceError, SourceLostTailError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
@@ -154,7 +154,7 @@ class ResentEventChecker:
         Raises SourceError unless the relay provably has these events. `gtids` are the GTIDs of the
         GTID events among them.
         """
-        resume, classes = self._resume, CLASS_OF_TYPE[types]
+        resume, classes = self._resume, EVENT_CLASS_BY_TYPE_CODE[types]
         if ends[-1] > resume.position:
             raise self.build_file_mismatch_error(
                 f"the binlog files differ: at the source, position {resume.position} of "
@@ -199,7 +199,10 @@ class ResentEventChecker:
         stored, because the source's file then differs from the relay's copy.
         """
         resume = self._resume
-        if self._has_gtid and CLASS_OF_TYPE[type_] not in {EventClass.GTID, EventClass.FILE}:
+        if self._has_gtid and EVENT_CLASS_BY_TYPE_CODE[type_] not in {
+            EventClass.GTID,
+            EventClass.FILE,
+        }:
             raise self.build_file_mismatch_error(
                 f"the binlog files differ: at the source, position {resume.position} of "
                 f"{resume.file_name} lies inside a transaction, but the relay's last transaction "

@@ -12,7 +12,7 @@ import numpy as np
 
 from kingbus.binlog.batch import GtidRange
 from kingbus.binlog.batch_cutter import EventBatchAssembler
-from kingbus.binlog.boundary import CLASS_OF_TYPE, EventClass, IndexArray
+from kingbus.binlog.boundary import EVENT_CLASS_BY_TYPE_CODE, EventClass, IndexArray
 from kingbus.binlog.checksum import all_have_valid_crc, has_valid_crc
 from kingbus.binlog.errors import ChecksumMismatchError, MalformedStreamError, SourceError
 from kingbus.binlog.event_types import EventType, event_type_name
@@ -190,7 +190,7 @@ class BulkEventParser:
         types = state.buffer.bytes8[offsets[:count] + PACKET_TYPE_OFFSET]
         gtids: list[GtidRange] = []
         if not state.resume.by_position:
-            at = np.flatnonzero(CLASS_OF_TYPE[types] == EventClass.GTID)
+            at = np.flatnonzero(EVENT_CLASS_BY_TYPE_CODE[types] == EventClass.GTID)
             _, gtids = state.reader.gtids(
                 offsets[at] + PACKET_EVENT_OFFSET, stops[at], types[at], allow_anonymous=False
             )
@@ -222,7 +222,7 @@ class BulkEventParser:
         state = self._state
         buffer = state.buffer
         types = buffer.bytes8[offsets + PACKET_TYPE_OFFSET]
-        codes = CLASS_OF_TYPE[types]
+        codes = EVENT_CLASS_BY_TYPE_CODE[types]
         gtids = np.flatnonzero(codes == EventClass.GTID)
         lengths, runs = state.reader.gtids(
             offsets[gtids] + PACKET_EVENT_OFFSET,

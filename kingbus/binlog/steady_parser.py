@@ -17,7 +17,12 @@ from typing import Final
 from kingbus.binlog import mariadb
 from kingbus.binlog.batch import GtidRange
 from kingbus.binlog.batch_cutter import EventBatchAssembler, IngestedBatch
-from kingbus.binlog.boundary import CLASS_OF_TYPE, QUERY_PREFIX_BYTES, EventClass, classify_query
+from kingbus.binlog.boundary import (
+    EVENT_CLASS_BY_TYPE_CODE,
+    QUERY_PREFIX_BYTES,
+    EventClass,
+    classify_query,
+)
 from kingbus.binlog.checksum import CRC32_RESIDUE
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
@@ -71,7 +76,7 @@ _STATEMENT_CLASS: Final = int(EventClass.STATEMENT)
 _END_CLASSES: Final = frozenset((int(EventClass.END), int(EventClass.END_XA)))
 _CLASS_INSIDE_TRANSACTION: Final = bytes(
     code if code in {EventClass.PRE_STATEMENT, _STATEMENT_CLASS, *_END_CLASSES} else 0
-    for code in CLASS_OF_TYPE.tolist()
+    for code in EVENT_CLASS_BY_TYPE_CODE.tolist()
 )
 """A lookup table from a binlog event's type code to its role in a transaction (`EventClass`). Types
 that normally do not occur inside a transaction map to 0, which makes the fast parser hand the input

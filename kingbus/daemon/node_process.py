@@ -209,7 +209,10 @@ class NodeProcess:
         tasks: dict[str, Callable[[], Awaitable[None]]] = {
             "donor": self._parts.consensus.donating.run,
             "index watch": partial(
-                self._reopening.watch_index, self._node, self._database, retention.repairs.record
+                self._reopening.watch_index,
+                self._node,
+                self._database,
+                retention.repairs.queue_repair_report,
             ),
             "packer": retention.packer.run,
             "healer": retention.healer.run,

@@ -94,7 +94,7 @@ class Cluster:
     @classmethod
     def from_record(cls, record: record_pb2.Members) -> Self:
         """Build the membership from its stored protobuf record."""
-        members = sorted(map(Member.from_protobuf, record.members), key=lambda member: member.id)
+        members = sorted(map(Member.from_context, record.members), key=lambda member: member.id)
         return cls(
             cluster_id=record.cluster_id,
             index=record.index,
@@ -108,7 +108,7 @@ class Cluster:
         return record_pb2.Members(
             cluster_id=self.cluster_id,
             index=self.index,
-            members=[member.to_protobuf() for member in self.members],
+            members=[member.to_context() for member in self.members],
             removed=sorted(self.removed),
             removed_names=sorted(self.removed_names),
         )
@@ -169,23 +169,23 @@ class Cluster:
         """The ids of the voting members. While a voter is being replaced, these are the voters
         after the replacement.
         """
-        return tuple(m.id for m in self.members if not m.learner and not m.is_outgoing_voter)
+        return tuple(m.id for m in self.members if not m.learner and not m.leaving)
 
     @property
-    def outgoing_voter_ids(self) -> tuple[int, ...]:
+    def outgoing(self) -> tuple[int, ...]:
         """While a voter is being replaced (Raft's joint configuration), the ids of the voters
         before the replacement. Otherwise empty.
         """
         if not self.is_joint:
             return ()
-        return tuple(m.id for m in self.members if not m.learner and not m.is_incoming_voter)
+        return tuple(m.id for m in self.members if not m.learner and not m.entering)
 
     @property
     def is_joint(self) -> bool:
         """Whether the cluster is in Raft joint consensus because a voter is being replaced.
         Decisions then need a majority of both the old and the new set of voters.
         """
-        return any(member.is_incoming_voter or member.is_outgoing_voter for member in self.members)
+        return any(member.entering or member.leaving for member in self.members)
 
     @property
     def learners(self) -> tuple[int, ...]:
@@ -194,7 +194,7 @@ class Cluster:
         """
         return tuple(member.id for member in self.members if member.learner)
 
-    def without_members(self) -> Self:
+    def emptied(self) -> Self:
         """Return a copy of this cluster without any members. A new node starts from that state, and
         adds the members by replaying the Raft log.
         """
@@ -279,8 +279,8 @@ class Cluster:
                 replaced = self.require(change.replaced)
                 others = (
                     *(member for member in others if member.id != replaced.id),
-                    replace(known.promoted(), is_incoming_voter=True),
-                    replace(replaced, is_outgoing_voter=True),
+                    replace(known.promoted(), entering=True),
+                    replace(replaced, leaving=True),
                 )
             case ChangeKind.REMOVE:
                 removed |= {change.member.id}
@@ -296,14 +296,12 @@ class Cluster:
         """
         assert self.is_joint
         assert index > self.index, (index, self.index)
-        leaving = [member for member in self.members if member.is_outgoing_voter]
+        leaving = [member for member in self.members if member.leaving]
         return replace(
             self,
             index=index,
             members=tuple(
-                replace(member, is_incoming_voter=False)
-                for member in self.members
-                if not member.is_outgoing_voter
+                replace(member, entering=False) for member in self.members if not member.leaving
             ),
             removed=self.removed | {member.id for member in leaving},
             removed_names=self.removed_names | {member.name for member in leaving},

@@ -105,7 +105,7 @@ class Member:
 
     `promote` marks a learner (a non-voting member) that becomes a voter once it has caught up.
     While one voter replaces another through Raft joint consensus, the new voter has
-    `is_incoming_voter` set and the old voter has `is_outgoing_voter` set.
+    `entering` set and the old voter has `leaving` set.
     """
 
     id: int
@@ -114,11 +114,11 @@ class Member:
     admin_urls: tuple[str, ...] = ()
     learner: bool = False
     promote: bool = False
-    is_incoming_voter: bool = False
-    is_outgoing_voter: bool = False
+    entering: bool = False
+    leaving: bool = False
 
     @classmethod
-    def from_protobuf(cls, context: command_pb2.MemberContext) -> Self:
+    def from_context(cls, context: command_pb2.MemberContext) -> Self:
         """Build a `Member` from its `MemberContext` protobuf message."""
         return cls(
             id=context.member_id,
@@ -127,11 +127,11 @@ class Member:
             admin_urls=tuple(context.admin_urls),
             learner=context.learner,
             promote=context.promote,
-            is_incoming_voter=context.entering,
-            is_outgoing_voter=context.leaving,
+            entering=context.entering,
+            leaving=context.leaving,
         )
 
-    def to_protobuf(self) -> command_pb2.MemberContext:
+    def to_context(self) -> command_pb2.MemberContext:
         """Convert this member to a `MemberContext` protobuf message, as used in Raft membership
         changes and in the stored member list.
         """
@@ -142,8 +142,8 @@ class Member:
             admin_urls=self.admin_urls,
             learner=self.learner,
             promote=self.promote,
-            entering=self.is_incoming_voter,
-            leaving=self.is_outgoing_voter,
+            entering=self.entering,
+            leaving=self.leaving,
         )
 
     @property

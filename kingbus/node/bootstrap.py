@@ -342,7 +342,7 @@ async def _prepare_new_cluster(
     return BootstrapResult(
         path="start",
         identity=_build_identity(config.name, member, cluster),
-        cluster=cluster.without_members(),
+        cluster=cluster.emptied(),
         bootstrap=cluster.members,
         # The membership that the new cluster will have once its first Raft entries, one for each
         # founding member, have been applied.
@@ -392,7 +392,7 @@ async def _prepare_join(
                         identity=_build_identity(
                             config.name, member, cluster, origin_id=newest.origin_id
                         ),
-                        cluster=cluster.without_members(),
+                        cluster=cluster.emptied(),
                         expected_membership=cluster,
                         key_id=newest.key_id,
                         requires_tls=newest.requires_tls,

@@ -39,7 +39,7 @@ _CONF_CHANGE_TYPES = {
 def to_conf_change(change: MemberChange) -> ConfChangeV2:
     """Convert a membership change to a Raft configuration change."""
     member = change.member
-    context = member.to_protobuf().SerializeToString()
+    context = member.to_context().SerializeToString()
     if change.kind is ChangeKind.REPLACE:
         return ConfChangeV2(
             changes=(
@@ -140,4 +140,4 @@ def _parse_member_context(context: bytes, member_id: int) -> Member:
         ) from None
     if described.member_id != member_id:
         raise MembershipError(f"a change of {member_id:x} describes {described.member_id:x}")
-    return Member.from_protobuf(described)
+    return Member.from_context(described)

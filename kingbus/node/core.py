@@ -81,7 +81,7 @@ def to_raft_conf_state(cluster: Cluster) -> ConfState:
     return ConfState(
         voters=cluster.voters,
         learners=cluster.learners,
-        voters_outgoing=cluster.outgoing_voter_ids,
+        voters_outgoing=cluster.outgoing,
         auto_leave=cluster.is_joint,
     )
 

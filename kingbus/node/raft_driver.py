@@ -163,7 +163,7 @@ class RaftDriver:
             )
         )
         if bootstrap:
-            self._raw.bootstrap([(m.id, m.to_protobuf().SerializeToString()) for m in bootstrap])
+            self._raw.bootstrap([(m.id, m.to_context().SerializeToString()) for m in bootstrap])
 
         self._work = trio.Event()
         self._is_resting = False
@@ -473,7 +473,7 @@ class RaftDriver:
         if member_id != raw.leader_id or not self.peers.is_process_down(member_id):
             return
         raw.forget_leader()
-        voters = {*self._cluster.voters, *self._cluster.outgoing_voter_ids}
+        voters = {*self._cluster.voters, *self._cluster.outgoing}
         self._succession.begin(voters=voters, leader_id=member_id, term=raw.term, now=now)
 
     def _campaign_if_due(self) -> None:

@@ -25,7 +25,7 @@ from kingbus.archive.restore_plan import (
     plan_restore,
     reload_file_description,
 )
-from kingbus.archive.restored_log import RestoredLog
+from kingbus.archive.restored_log import RestoredLogWriter
 from kingbus.config import Config
 from kingbus.daemon.startup.archive import open_store
 from kingbus.daemon.startup.options import NodeOptions
@@ -131,7 +131,7 @@ def _write_restored_directory(
         try:
             log = open_log(config, directory, identity, secret)
             try:
-                restored = RestoredLog(
+                restored = RestoredLogWriter(
                     plan, cluster, directory=directory, database=database, log=log
                 )
                 yield from restored.restore_files(

@@ -19,7 +19,7 @@ from kingbus.servers.dialect import (
 _APPEND_GTID_PURGED_VERSION: Final = (8, 0)
 
 
-def by_hand(
+def build_manual_recovery_sql(
     dialect: Dialect,
     *,
     start: GtidSet,

@@ -101,7 +101,7 @@ class ChangedRows:
     def __bool__(self) -> bool:
         return bool(self._generations)
 
-    def alter(self, alteration: DdlTableEffects) -> None:
+    def record_alter_table(self, alteration: DdlTableEffects) -> None:
         """Record the column changes of an ALTER TABLE, so that the tracked rows can still be
         recognized in later row events. Call this for every ALTER TABLE, because even a new index
         may add a hidden column.

@@ -401,8 +401,8 @@ class DependencyTracer:
         for name in moves.keys() - traces.keys():
             self._get_or_add_difference(name, self._traces.pop(name).causes).was_renamed_away = True
         for trace in traces.values():
-            trace.changed_rows.alter(alteration)
-            trace.deleted_rows.alter(alteration)
+            trace.changed_rows.record_alter_table(alteration)
+            trace.deleted_rows.record_alter_table(alteration)
         self._traces.update(traces)
         self._by_name.clear()
 

@@ -78,8 +78,8 @@ class RunningDump:
         has not received. Call this only if the replica is behind.
         """
         progress = self.progress
-        if progress.unsent_time:
-            return max(0.0, now - progress.unsent_time)
+        if progress.oldest_unsent_event_time:
+            return max(0.0, now - progress.oldest_unsent_event_time)
         # No timestamp of an unsent event is known, because sending has not begun or the socket is
         # full. Count the lag from when the replica was first seen behind at this position.
         place = progress.file, progress.position
@@ -581,7 +581,7 @@ class ConnectionRegistry:
         lag_seconds: float | None = None
         if lag_bytes == 0:
             lag_seconds = 0.0
-        elif lag_bytes is not None or progress.unsent_time:
+        elif lag_bytes is not None or progress.oldest_unsent_event_time:
             lag_seconds = dump.lag_seconds(self._clock())
         return ReplicaStatus(
             uuid=dump.request.replica_uuid,

@@ -301,7 +301,8 @@ class _ResultReporter:
         files = await find_files_after_restart(self._log, self._first_file, self._last_file)
         if files:
             times = (
-                f"{time_text(f.start.created * MICROSECONDS_PER_SECOND)} ({f.served_name})"
+                f"{format_rfc3339_time(f.start.created * MICROSECONDS_PER_SECOND)} "
+                f"({f.served_name})"
                 for f in files
             )
             why = f"the source seems to have been restarted or replaced at {', '.join(times)}"
@@ -339,7 +340,7 @@ async def warn_outside_log(log: ReadableBinlog, question: SearchRequest) -> Sear
     times = [time for time in (criteria.since, criteria.until) if time is not None]
     begins = await _log_start_time(log) if state.files and older and times else 0
     is_early = any(time < begins for time in times)
-    early = f"log and archive only begin at {time_text(begins)}" if is_early else ""
+    early = f"log and archive only begin at {format_rfc3339_time(begins)}" if is_early else ""
     gtids = criteria.gtids
     if gtids is None:
         return {
@@ -418,7 +419,7 @@ def found_as_json(found: FoundTransaction) -> dict[str, Any]:
     output. Unknown values become null.
     """
     return {
-        "time": time_text(found.time),
+        "time": format_rfc3339_time(found.time),
         "gtid": found.gtid or None,
         "file": found.file,
         "position": found.position,
@@ -435,7 +436,7 @@ def found_as_json(found: FoundTransaction) -> dict[str, Any]:
     }
 
 
-def time_text(microseconds: int) -> str | None:
+def format_rfc3339_time(microseconds: int) -> str | None:
     """Format a time as RFC 3339 in UTC, with a fraction only if it has one. Return None for 0."""
     if not microseconds:
         return None

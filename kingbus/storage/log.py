@@ -42,7 +42,7 @@ from kingbus.storage.crash_scan import TornTail
 from kingbus.storage.errors import DiskFullError, FatalStorageError, StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem
 from kingbus.storage.layout import LOCK_FILE
-from kingbus.storage.note_seal import encrypt_span_summary, open_note
+from kingbus.storage.note_seal import decrypt_span_summary, encrypt_span_summary
 from kingbus.storage.open_log import LogOpener, OpenedLogState, open_log_read_only
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
@@ -200,7 +200,7 @@ class LogStore(RaftLogReader):
                     at_rest=at_rest,
                     keys=store.keys,
                     may_preallocate=store._may_preallocate,
-                    load_index=store._index_of,
+                    load_index=store._get_segment_index,
                 )
                 store._take(opening.run())
             except BaseException:
@@ -596,12 +596,12 @@ class LogStore(RaftLogReader):
         key_id = self._at_rest.key_id or next((key.key_id for key in self.keys), "")
         return encrypt_span_summary(data, self.keys, key_id)
 
-    def open_note(self, stored: bytes) -> bytes | None:
+    def decrypt_span_summary(self, stored: bytes) -> bytes | None:
         """Decrypt a summary of Raft log entries that `encrypt_span_summary` prepared for storage in
         RocksDB. Returns None if the key is unknown or the data is damaged. This method is
         thread-safe.
         """
-        return open_note(stored, self.keys)
+        return decrypt_span_summary(stored, self.keys)
 
     def get_encoding_status(self) -> LogEncodingStatus:
         """Return the Raft log's compression and encryption settings, with statistics such as the

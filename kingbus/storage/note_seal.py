@@ -35,7 +35,7 @@ def encrypt_span_summary(data: bytes, keys: Keyring, key_id: str) -> bytes:
     )
 
 
-def open_note(stored: bytes, keys: Keyring) -> bytes | None:
+def decrypt_span_summary(stored: bytes, keys: Keyring) -> bytes | None:
     """Decrypt a summary of Raft log entries that `encrypt_span_summary` prepared for storage in
     RocksDB. Returns None if the encryption key is unknown or the data was modified.
     """

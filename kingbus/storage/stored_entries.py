@@ -105,7 +105,7 @@ class RaftLogReader:
                     return last_term
             if segment.index is not None:
                 return segment.index.term(index)
-        return self._index_of(segment).term(index)
+        return self._get_segment_index(segment).term(index)
 
     def segment_sizes(self) -> tuple[tuple[int, ...], tuple[int, ...]]:
         """Return two tuples with one item per Raft log segment file, oldest first: the files' first
@@ -316,7 +316,7 @@ class RaftLogReader:
     def _read_packed_tails(
         self, segment: Segment, fd: int, indexes: Int64Array, lengths: Int64Array
     ) -> list[BytesLike] | None:
-        header, blocks = segment.header, self._index_of(segment)
+        header, blocks = segment.header, self._get_segment_index(segment)
         parts: list[BytesLike] = []
         first, ends = 0, lengths.cumsum()
         while first < len(indexes):
@@ -377,7 +377,7 @@ class RaftLogReader:
         while True:
             with self._lock:
                 header = segment.header
-            index = self._index_of(segment)
+            index = self._get_segment_index(segment)
             with self._lock:
                 # A new header object means that compaction or repair replaced the segment file
                 # while its offset index was being loaded. The offsets may then be stale, so loop
@@ -522,7 +522,7 @@ class RaftLogReader:
             self.damages.record_damage(segment, damage)
             raise damage from None
 
-    def _index_of(self, segment: Segment) -> SegmentIndex:
+    def _get_segment_index(self, segment: Segment) -> SegmentIndex:
         """Return the index from Raft log entries to file offsets for a segment file. The index
         comes from the memory cache, else from the file's footer, else (if the footer is damaged)
         from a scan of the whole file.

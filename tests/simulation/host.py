@@ -98,9 +98,7 @@ class Host:
             assert log.installed.start.index + 1 == log.first_index()
             database.install(log.installed)
         record = database.members_record
-        cluster = (
-            Cluster.from_record(record) if record is not None else self.initial.without_members()
-        )
+        cluster = Cluster.from_record(record) if record is not None else self.initial.emptied()
         self.cluster = cluster
         conf_index, conf_state = database.conf
         assert options.joint or conf_state == to_raft_conf_state(cluster), (
@@ -121,7 +119,7 @@ class Host:
             )
         )
         if log.last_index() == 0 and log.hard_state.is_empty and self.id in self.initial:
-            self.core.bootstrap([(m.id, m.to_protobuf().SerializeToString()) for m in self.initial])
+            self.core.bootstrap([(m.id, m.to_context().SerializeToString()) for m in self.initial])
         self.append_queue: deque[Message] = deque()
         self.apply_queue: deque[Message] = deque()
         self.responses: list[Message] = []

@@ -228,7 +228,7 @@ class Connection:
         self._pending += packet
 
     def _enter(self, file: BinlogFile) -> None:
-        self._put(artificial.fake_rotate(file.name, 4, server_id=SOURCE_ID, crc=True))
+        self._put(artificial.build_fake_rotate_event(file.name, 4, server_id=SOURCE_ID, crc=True))
         self.file, self._at_event, self._skipping = file, 0, False
 
     def _advance(self) -> None:

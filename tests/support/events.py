@@ -157,13 +157,15 @@ class BinlogFile:
 
     def sent_from(self, position):
         """What a dump by position sends of the file: rotate, description, events from there."""
-        yield artificial.fake_rotate(self.name, position, server_id=SERVER_ID, crc=self.crc)
+        yield artificial.build_fake_rotate_event(
+            self.name, position, server_id=SERVER_ID, crc=self.crc
+        )
         if position > FIRST_EVENT_POSITION:
             yield artificial.format_description_for_dump(self.events[0].event, from_start=False)
         yield from (e.event for e in self.events if e.start >= position)
 
     def heartbeat(self, position, *, v2=True):
-        build = artificial.heartbeat_v2 if v2 else artificial.heartbeat_v1
+        build = artificial.build_heartbeat_v2_event if v2 else artificial.build_heartbeat_v1_event
         return build(self.name, position, server_id=SERVER_ID, crc=self.crc)
 
 

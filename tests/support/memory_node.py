@@ -248,9 +248,7 @@ class LoopbackCluster:
     async def join(self, name: str, foreseen: Cluster) -> MemberProcess:
         """Start a member that was added, with an empty disk."""
         self.disks[name] = Disk()
-        return await self._run(
-            name, foreseen.named(name).id, foreseen.without_members(), foreseen=foreseen
-        )
+        return await self._run(name, foreseen.named(name).id, foreseen.emptied(), foreseen=foreseen)
 
     async def join_learner(self, name: str, leader: MemberProcess) -> MemberProcess:
         """Add a learner, and start it."""
@@ -271,7 +269,7 @@ class LoopbackCluster:
         stores = self._open_stores(name)
         if cluster is None:
             members = stores.members
-            cluster = Cluster.from_record(members) if members else self.first.without_members()
+            cluster = Cluster.from_record(members) if members else self.first.emptied()
         transport = Transport(
             member_id=member_id,
             cluster=foreseen or cluster,
@@ -280,7 +278,7 @@ class LoopbackCluster:
         )
         node = RaftDriver(
             member_id=member_id,
-            cluster=cluster.without_members() if bootstrap else cluster,
+            cluster=cluster.emptied() if bootstrap else cluster,
             log=stores.log,
             machine=stores.machine,
             snapshots=stores.snapshots,

@@ -183,7 +183,7 @@ class MemoryLog:
     def encrypt_span_summary(self, data: bytes) -> bytes:
         return b"." + data
 
-    def open_note(self, stored: bytes) -> bytes:
+    def decrypt_span_summary(self, stored: bytes) -> bytes:
         return stored[1:]
 
     def _cut(self, lo: int, hi: int, max_bytes: int) -> list[Entry]:

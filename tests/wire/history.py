@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from kingbus.binlog.artificial import build_event, fake_rotate
+from kingbus.binlog.artificial import build_event, build_fake_rotate_event
 from kingbus.binlog.gtid import GtidSet
 from tests.support.events import BinlogFile, query
 from tests.wire.capture import FORMAT_DESCRIPTION, Dialog, StreamEvent
@@ -53,7 +53,7 @@ class History:
         for file in self.files:
             if file.name < first_file:
                 continue
-            rotate = fake_rotate(file.name, 4, server_id=self.server_id, crc=True)
+            rotate = build_fake_rotate_event(file.name, 4, server_id=self.server_id, crc=True)
             found.append((file.name, 0, rotate))
             for start in sorted(file.events):
                 event = file.events[start]

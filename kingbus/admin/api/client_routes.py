@@ -259,9 +259,7 @@ class RouteMethods(BaseClient):
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> dict[str, Any]:
-        """Stream the transactions after a position in the binlog that may change the given
-        tables.
-        """
+        """Stream the transactions after a position in the binlog that may change the given tables."""
         return self.ask_lines(
             with_query(
                 "/binlog/since",

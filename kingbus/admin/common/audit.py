@@ -56,12 +56,12 @@ REPEATS_PER_MINUTE_MAX: Final = 10
 """The maximum number of identical audit lines, or of refused requests from one caller, that enter
 the cluster-wide audit log per minute. Further lines go only to the node's local log.
 """
-DAILY_REFUSALS_FRACTION_MAX: Final = 1 / 4
+DAILY_REFUSALS_LOG_SHARE_MAX: Final = 1 / 4
 """The fraction of the audit log's capacity that refused requests from the last 24 hours may occupy.
 Without this limit, a flood of refused requests could push all real changes out of the audit log
 within an hour.
 """
-CALLER_REFUSALS_FRACTION_MAX: Final = DAILY_REFUSALS_FRACTION_MAX / 2
+CALLER_REFUSALS_FRACTION_MAX: Final = DAILY_REFUSALS_LOG_SHARE_MAX / 2
 """The fraction of the audit log's capacity that one caller's refused requests may occupy, so that
 one caller cannot displace the entries of other callers.
 """
@@ -273,7 +273,7 @@ class AuditLogWriter:
         recent = [line for line in lines if line.refusal and line.time > since]
         own = [line for line in recent if line.who == who]
         return (
-            _fraction_of_audit_capacity(recent) >= DAILY_REFUSALS_FRACTION_MAX
+            _fraction_of_audit_capacity(recent) >= DAILY_REFUSALS_LOG_SHARE_MAX
             or _fraction_of_audit_capacity(own) >= CALLER_REFUSALS_FRACTION_MAX
         )
 

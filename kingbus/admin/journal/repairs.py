@@ -35,7 +35,7 @@ class RepairReporter:
         self._heard: deque[JournalObservation] = deque(maxlen=QUEUED_REPAIR_REPORTS_MAX)
         transport.register(REPAIR_REPORT_RPC_METHOD, self._receive_repair_report)
 
-    def record(self, text: str) -> None:
+    def queue_repair_report(self, text: str) -> None:
         """Queue a message for the event journal that this node has repaired its damaged data. The
         journal shows `text` after the node's name. If the queue is full, the message is dropped.
         """

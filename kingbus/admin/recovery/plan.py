@@ -25,7 +25,7 @@ from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.inputs.units import parse_time
-from kingbus.recovery.by_hand import by_hand
+from kingbus.recovery.by_hand import build_manual_recovery_sql
 from kingbus.recovery.dependence import Dependence
 from kingbus.recovery.dependents import (
     Dependents,
@@ -286,7 +286,7 @@ async def build_recovery_plan(
     )
     statements, node = list[str](), request.listener or next(iter(addresses), "")
     if not made.missing and only is None and (stops or not left_out):
-        statements = by_hand(
+        statements = build_manual_recovery_sql(
             Dialect.from_flavor_and_version(
                 state.flavor, source.source_version if source is not None else ""
             ),

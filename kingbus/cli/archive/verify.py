@@ -13,7 +13,7 @@ from kingbus.api_types import AcceptedGapData, ArchiveFaultData
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.errors import DamagedObjectError, StoreError
 from kingbus.archive.verify import (
-    FileCheck,
+    ArchivedFileVerifier,
     find_catalogue_faults,
     index_files_by_name,
     list_accepted_gaps,
@@ -122,7 +122,7 @@ class ArchiveInStore:
     def check(self, name: str, advance: Callable[[int], None]) -> str:
         file = index_files_by_name(self._catalogue.files()).get(name)
         while file is not None:
-            running = FileCheck(file)
+            running = ArchivedFileVerifier(file)
             try:
                 while not running.is_done:
                     advance(running.read(self._catalogue))

@@ -159,13 +159,13 @@ def set_source(
     if not body:
         raise UsageError("nothing to store: give --addr and --user, or the options to change")
     with create_admin_client(admin, token_file) as api:
-        warning = _store(api, channel, body)
+        warning = _store_source_settings(api, channel, body)
     print_stdout(f"stored the settings of the source{format_channel_suffix(channel)}")
     if warning:
         print_stderr(f"kingbus: warning: {warning}")
 
 
-def _store(api: "AdminClient", channel: str, body: ChangeStoredSource) -> str:
+def _store_source_settings(api: "AdminClient", channel: str, body: ChangeStoredSource) -> str:
     from kingbus.admin.api.client import AdminApiError
 
     try:

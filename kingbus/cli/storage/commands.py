@@ -233,7 +233,8 @@ def recover(
     print_remaining_steps(
         [
             (
-                "never start an old member again: a majority of the old members would bring back the "
+                "never start an old member again: a majority of "
+                "the old members would bring back the "
                 "old cluster beside the new one"
             ),
             (

@@ -70,7 +70,7 @@ class RetentionComponents:
             opened.store,
             PeerEntries(opened.store, transport, view),
             wake_writer=node.recheck_disk_space,
-            record=self.repairs.record,
+            record=self.repairs.queue_repair_report,
         )
         self.replay = CatchUpThrottle(node=node, store=opened.store, disk=disk, packer=self.packer)
         node.intake.must_wait = self.replay.must_wait

@@ -108,7 +108,7 @@ class GuardStepExecutor:
         if do is GuardAction.WATCH or time.monotonic() < self._retry_at or not self.may_act(view):
             return False
         try:
-            self._perform_step(do, view, entry, facts)
+            self._perform_action(do, view, entry, facts)
         except (ServerLostError, ConcurrentPromotionError):
             return False
         except KingbusError as error:
@@ -131,7 +131,7 @@ class GuardStepExecutor:
             )
         return True
 
-    def _perform_step(
+    def _perform_action(
         self,
         do: GuardAction,
         view: GuardViewData,
@@ -157,7 +157,7 @@ class GuardStepExecutor:
                         "data has been restored"
                     )
             elif entry.role == ROLE_SOURCE:
-                self._perform_step_at_source(do, server, view, entry, facts.started)
+                self._perform_action_on_source(do, server, view, entry, facts.started)
             elif do is GuardAction.FENCE:
                 _run_keeping_lock_alive(server, lambda: self._make_server_read_only(facts))
             else:
@@ -218,7 +218,7 @@ class GuardStepExecutor:
         )
         return before != now
 
-    def _perform_step_at_source(
+    def _perform_action_on_source(
         self,
         do: GuardAction,
         server: Server,

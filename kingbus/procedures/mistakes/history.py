@@ -171,7 +171,7 @@ class RelayLogClient:
                 f"file {file}"
             )
 
-    def read_later_transactions(
+    def stream_later_transactions(
         self, first: FoundTransaction, into: LaterChangeCollector, bar: ProgressBarUpdate
     ) -> None:
         """Download from the relay all transactions after `first` that may have changed the tables

@@ -22,8 +22,8 @@ from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.search.limits import SearchWarningCode
 from kingbus.search.question import (
     SELECTED_TRANSACTIONS_MAX,
+    format_rfc3339_time,
     format_transaction_set,
-    time_text,
     transactions,
 )
 from kingbus.search.times import parse_time
@@ -150,7 +150,7 @@ def _check_fractional_time_limits(
         limit = parse_time(given[name], zone=UTC) if name in given else None
         if limit is None or limit.microsecond in whole:
             continue
-        second = time_text(int(limit.timestamp()) * MICROSECONDS_PER_SECOND)
+        second = format_rfc3339_time(int(limit.timestamp()) * MICROSECONDS_PER_SECOND)
         if doubtful := next((each for each in found if each["time"] == second), None):
             raise KingbusError(
                 "the selection is not certain: the binlog records only the second in which "

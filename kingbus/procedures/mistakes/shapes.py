@@ -54,7 +54,7 @@ class Trigger:
         """Tell whether the trigger's body has an INSERT or REPLACE into this table."""
         return self._names_table_after_keywords(r"(INSERT|REPLACE)\s+((IGNORE|INTO)\s+)*", table)
 
-    def updates(self, table: Table) -> bool:
+    def updates_table(self, table: Table) -> bool:
         return self._names_table_after_keywords(r"UPDATE\s+(IGNORE\s+)?", table)
 
     def deletes_from_table(self, table: Table) -> bool:

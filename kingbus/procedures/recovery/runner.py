@@ -188,7 +188,7 @@ class PointInTimeRecovery:
         self._record_table_filter(status, scope)
         self._record_skipped_gtids(status, plan)
         self._in_memory = status.memory_tables
-        if self.verification.open_emptied_tables(status, scope, start):
+        if self.verification.warn_of_emptied_tables(status, scope, start):
             adopting = checks.reset_gtid_statements(status, start)
         self._target.run_statements(adopting)
         if status.replication is not None:

@@ -190,7 +190,7 @@ class RecoveryVerifier:
                 "was loaded again afterwards"
             )
 
-    def open_emptied_tables(
+    def warn_of_emptied_tables(
         self, status: TargetStatus, scope: RecoveryScope | None, start: GtidSet
     ) -> bool:
         """Warn about tables that a physical backup leaves empty: MEMORY tables, and non-InnoDB

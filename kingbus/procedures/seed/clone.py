@@ -65,7 +65,7 @@ def install_clone_plugins(
     return installed
 
 
-def uninstall(server: Server, name: str, report: Callable[[str], None]) -> None:
+def uninstall_plugin(server: Server, name: str, report: Callable[[str], None]) -> None:
     _run_plugin_statement(server, f"UNINSTALL PLUGIN {quote_sql_identifier(name)}")
     report(f"uninstalled the plugin {name} at {server.address}")
 

@@ -47,7 +47,7 @@ class CloneDryRun:
     ) -> None:
         for name in reversed(self._installed) if error else ():
             try:
-                clone.uninstall(self._server, name, self._report)
+                clone.uninstall_plugin(self._server, name, self._report)
             except ServerError as failure:
                 self._report(f"note: the plugin {name} stays installed: {failure}")
 

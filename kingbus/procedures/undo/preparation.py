@@ -126,7 +126,7 @@ class UndoPlanner:
         )
         others = executed.subtract(gtid_set_of_transactions(selected))
         if hazards.VALUES_ONLY_OPTION not in self._options.accepted_risk_options:
-            history.read_later_transactions(found[report.gtids[-1]], later, bar)
+            history.stream_later_transactions(found[report.gtids[-1]], later, bar)
             self._plan.is_written_since = lambda table: any(
                 history.iter_transactions_after(
                     selected[0], others, page=1, table=format_table_patterns([table])

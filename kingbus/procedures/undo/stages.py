@@ -633,7 +633,7 @@ class UndoSqlBuilder:
             f" WHERE NOT {self._columns_identical_sql('t', 'w', self._written)} LIMIT 1 FOR UPDATE"
         )
 
-    def select_undeleted_row_sql(self) -> str:
+    def select_row_not_deleted_by_undo_sql(self) -> str:
         if not self._key:
             return (
                 f"SELECT 'without a key' {self._equal_count_clauses('l', ' FOR UPDATE')} "

@@ -572,14 +572,14 @@ class TableUndo:
         if is_disturbed and DELETE in self.planned:
             checks.append(
                 (
-                    stage.select_undeleted_row_sql(),
+                    stage.select_row_not_deleted_by_undo_sql(),
                     "would be deleted by the undo, but put there again by a trigger",
                 )
             )
         elif self.computes_local_times and DELETE in self.planned:
             checks.append(
                 (
-                    stage.select_undeleted_row_sql(),
+                    stage.select_row_not_deleted_by_undo_sql(),
                     (
                         "would not be removed by the undo, although the selected transactions "
                         "inserted it"

@@ -86,14 +86,16 @@ def find_trigger_filled_copies(
         )
         appends = any(
             each.inserts_into_table(other)
-            and not (each.deletes_from_table(other) or each.updates(other))
+            and not (each.deletes_from_table(other) or each.updates_table(other))
             and not _UPSERT_STATEMENT_PATTERN.search(each.body)
             for each in updating
         )
         return (
             any(each.inserts_into_table(other) for each in inserting)
             and bool(updating and not appends)
-            and not any(each.inserts_into_table(other) or each.updates(other) for each in deleting)
+            and not any(
+                each.inserts_into_table(other) or each.updates_table(other) for each in deleting
+            )
         )
 
     return {

@@ -55,7 +55,7 @@ class SpanEntryReader(Protocol):
     def read_tails(
         self, indexes: Int64Array, lengths: Int64Array, places: Int64Array
     ) -> bytes | None: ...
-    def open_note(self, stored: bytes) -> bytes | None: ...
+    def decrypt_span_summary(self, stored: bytes) -> bytes | None: ...
 
 
 class SpanReader:
@@ -116,7 +116,7 @@ class SpanReader:
         )
 
     def _decode_contents_summary(self, stored: bytes) -> BinlogContentSummary | None:
-        opened = self._log.open_note(stored) if stored else None
+        opened = self._log.decrypt_span_summary(stored) if stored else None
         return None if opened is None else BinlogContentSummary.decode(opened)
 
     def read_span_batch(self, channel: int, row: IndexedBatchMetadata) -> ServedBatch:

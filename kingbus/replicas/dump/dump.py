@@ -360,7 +360,7 @@ class _Dump:
             # Report the session's position instead of the last event's, because the session may
             # have moved on over a part of the file that the relay never received.
             self._progress.position = self.session.position
-            self._progress.state, self._progress.unsent_time = STATE_ALL_SENT, 0
+            self._progress.state, self._progress.oldest_unsent_event_time = STATE_ALL_SENT, 0
             if self._request.non_blocking:
                 return
             await self._wait_for_new_events(visible)
@@ -469,7 +469,9 @@ class _Dump:
         stored packets, so that the packets need no renumbering.
         """
         session, out = self.session, self._out
-        self._progress.unsent_time = row.batch_row.last_time or self._progress.unsent_time
+        self._progress.oldest_unsent_event_time = (
+            row.batch_row.last_time or self._progress.oldest_unsent_event_time
+        )
         beats = session.heartbeats_to_align(row, file, out.next_sequence)
         if beats and not row.batch_row.begins_in_transaction:
             out.add(session.build_alignment_heartbeats(beats))
@@ -505,7 +507,7 @@ class _Dump:
         # event may then be misleadingly old.
         is_whole = row.index != self._index and not batch.batch_metadata.HasField("file_start")
         oldest = batch.batch_metadata.first_time if is_whole else batch.batch_metadata.last_time
-        self._progress.unsent_time = oldest or self._progress.unsent_time
+        self._progress.oldest_unsent_event_time = oldest or self._progress.oldest_unsent_event_time
         asked = self._ack_request_packet(batch, row) if self._out.marks else 0
         for piece in pieces:
             if isinstance(piece, GeneratedEvent):
@@ -627,6 +629,9 @@ class _Dump:
         if not out.send_nowait(
             taken, may_ask_later=out.marks and self.session.may_send_extra_heartbeat
         ):
-            progress.state, progress.unsent_time = STATE_SENDING, packets.last_event_time
+            progress.state, progress.oldest_unsent_event_time = (
+                STATE_SENDING,
+                packets.last_event_time,
+            )
             return False
         return True

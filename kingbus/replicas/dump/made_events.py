@@ -10,10 +10,10 @@ from typing import Final
 
 from kingbus.binlog.artificial import (
     build_event,
-    fake_rotate,
+    build_fake_rotate_event,
+    build_heartbeat_v1_event,
+    build_heartbeat_v2_event,
     format_description_for_dump,
-    heartbeat_v1,
-    heartbeat_v2,
 )
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import MARIADB_EVENT_TYPES_MIN, EventType
@@ -118,7 +118,9 @@ class ArtificialEvents:
         return [self._build_rotate(position), GeneratedEvent(event=described)]
 
     def _build_rotate(self, position: int) -> GeneratedEvent:
-        event = fake_rotate(self.file_name, position, server_id=self._server_id, crc=self.crc)
+        event = build_fake_rotate_event(
+            self.file_name, position, server_id=self._server_id, crc=self.crc
+        )
         return GeneratedEvent(event=event)
 
     def gtid_list(
@@ -153,7 +155,7 @@ class ArtificialEvents:
         """Build a heartbeat event that reports `position` in the current binlog file to the
         replica. Call this only if `can_send_heartbeat` is true for that position.
         """
-        make = heartbeat_v2 if self.uses_heartbeat_v2 else heartbeat_v1
+        make = build_heartbeat_v2_event if self.uses_heartbeat_v2 else build_heartbeat_v1_event
         event = make(
             self.file_name, self._shown_position(position), server_id=self._server_id, crc=self.crc
         )

@@ -126,7 +126,7 @@ class DumpProgress:
     bytes_sent: int = 0
     file_bytes_sent: int = 0
     last_send_time: float | None = None
-    unsent_time: int = 0
+    oldest_unsent_event_time: int = 0
     """The timestamp of the oldest binlog event that the replica has not fully received, from which
     its lag is computed. 0 if everything was sent.
     """

@@ -1160,7 +1160,7 @@ def _make_takeover_rule(reason: str) -> Callable[[_ServerCase], RuleResult | Non
     )
 
 
-def _check_named_by_operator(case: _ServerCase) -> RuleResult | None:
+def _accept_failover_target(case: _ServerCase) -> RuleResult | None:
     return None if case.is_chosen else RuleResult()
 
 
@@ -1325,7 +1325,7 @@ SOURCE_DECISION_RULES: Final = (
     SourceDecisionRule(
         SourceDecisionCode.FAILOVER,
         "change",
-        _check_named_by_operator,
+        _accept_failover_target,
         "is named by an operator as the failover target",
     ),
     SourceDecisionRule(

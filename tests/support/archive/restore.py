@@ -8,7 +8,7 @@ import pytest
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.catalogue import Catalogue
 from kingbus.archive.restore_plan import RestorePlan, plan_restore
-from kingbus.archive.restored_log import RestoredLog
+from kingbus.archive.restored_log import RestoredLogWriter
 from kingbus.membership.cluster import Cluster
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.storage.directory import DataDirectory
@@ -51,7 +51,7 @@ class Restored:
                 path / "log", segment_bytes=SEGMENT_BYTES, reserve_bytes=1 << 28, cluster_id=1
             )
             if attempt == "write":
-                made = RestoredLog(
+                made = RestoredLogWriter(
                     plan,
                     cluster,
                     directory=self.directory,

@@ -56,7 +56,7 @@ class MemoryDumper:
         self.requests.append(request)
         progress.file, progress.position = "binlog.000003", 700
         progress.last_transaction = (uuids.UUID(UUID).bytes, "", 28)
-        progress.unsent_time = 940
+        progress.oldest_unsent_event_time = 940
         for event in self.events:
             data, progress.next_sequence = encode_payload(b"\0" + event, progress.next_sequence)
             await sink.send(data)

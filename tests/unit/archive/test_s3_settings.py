@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from botocore.validate import validate_parameters
 
-from kingbus.archive.s3_connection import Connection
+from kingbus.archive.s3_connection import S3ClientProvider
 from kingbus.security.secrets import Secret
 from tests.support.manual import block, text_of
 
@@ -15,7 +15,7 @@ ENDPOINT = "https://store.example"
 
 
 def client() -> Any:
-    return Connection(ENDPOINT, "eu-west-1", Secret("access"), Secret("secret")).client()
+    return S3ClientProvider(ENDPOINT, "eu-west-1", Secret("access"), Secret("secret")).client()
 
 
 @pytest.mark.parametrize(

@@ -109,27 +109,32 @@ def test_fake_rotate_and_heartbeat_events_match_bytes_captured_from_real_servers
     """A fake rotate and both heartbeats are built byte for byte as captured."""
     rotate = Rotate.decode(ROTATE_97, crc_bytes=4)
     assert (rotate.position, rotate.file_name) == (4, "binlog.000002")
-    assert artificial.fake_rotate("binlog.000002", 4, server_id=11, crc=True) == ROTATE_97
+    assert (
+        artificial.build_fake_rotate_event("binlog.000002", 4, server_id=11, crc=True) == ROTATE_97
+    )
 
     assert Heartbeat.decode(HEARTBEAT_56, crc_bytes=4) == Heartbeat(
         file_name="mysql-bin.000002", position=1633, has_64_bit_position=False
     )
-    assert artificial.heartbeat_v1("mysql-bin.000002", 1633, server_id=561, crc=True) == (
-        HEARTBEAT_56
-    )
+    assert artificial.build_heartbeat_v1_event(
+        "mysql-bin.000002", 1633, server_id=561, crc=True
+    ) == (HEARTBEAT_56)
     assert Heartbeat.decode(HEARTBEAT_97, crc_bytes=4) == Heartbeat(
         file_name="binlog.000015", position=570, has_64_bit_position=True
     )
-    assert artificial.heartbeat_v2("binlog.000015", 570, server_id=11, crc=True) == HEARTBEAT_97
+    assert (
+        artificial.build_heartbeat_v2_event("binlog.000015", 570, server_id=11, crc=True)
+        == HEARTBEAT_97
+    )
 
 
 @given(st.integers(4, (1 << 40)), st.text("abc.é", min_size=1, max_size=20), st.booleans())
 def test_heartbeat_and_rotate_events_round_trip(position, name, crc):
     """Name and position survive, whole where the event has room for them, with and without CRC."""
     crc_bytes = 4 if crc else 0
-    v1 = artificial.heartbeat_v1(name, position, server_id=1, crc=crc)
-    v2 = artificial.heartbeat_v2(name, position, server_id=1, crc=crc)
-    rotate = artificial.fake_rotate(name, position, server_id=1, crc=crc)
+    v1 = artificial.build_heartbeat_v1_event(name, position, server_id=1, crc=crc)
+    v2 = artificial.build_heartbeat_v2_event(name, position, server_id=1, crc=crc)
+    rotate = artificial.build_fake_rotate_event(name, position, server_id=1, crc=crc)
 
     assert Heartbeat.decode(v1, crc_bytes=crc_bytes).position == position & 0xFFFFFFFF
     # MariaDB's has the whole position before the name where the header has no room for it.

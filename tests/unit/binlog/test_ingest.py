@@ -17,9 +17,9 @@ from kingbus.binlog.errors import (
     DifferentFileError,
     EventTooLargeError,
     FatalSourceErrorPacket,
-    GapError,
     InconsistentTransactionError,
     MalformedStreamError,
+    PurgedTransactionsError,
     SourceError,
     SourceLostTailError,
     StreamEndedError,
@@ -638,7 +638,7 @@ def test_recorded_gap_lists_the_missing_gtids():
     stream = BinlogStreamParser(fresh())
     batches, error = failure_of(stream, packets_of([*file.sent_from(4), *follow.sent_from(4)]))
 
-    assert isinstance(error, GapError) and error.fatal
+    assert isinstance(error, PurgedTransactionsError) and error.fatal
     missing = GtidSet()
     missing.add(A, "", 2, 5)
     assert error.missing == missing and str(missing) in str(error)

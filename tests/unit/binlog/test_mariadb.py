@@ -11,10 +11,10 @@ from kingbus.binlog.errors import (
     DumpStartsMidFileError,
     FatalSourceErrorPacket,
     FirstEventsReceivedError,
-    GapError,
     InconsistentTransactionError,
     MalformedEventError,
     MalformedStreamError,
+    PurgedTransactionsError,
     ReplacedAtSourceError,
     SequenceOutOfOrderError,
     SourceLostTailError,
@@ -246,7 +246,7 @@ def test_resume_by_position_continues_the_file_without_losing_or_repeating_event
     file = some_of_everything()
     for end in file.visible_ends()[3:]:
         whole = [event.event for event in file.events if event.end <= end]
-        rotate = artificial.fake_rotate(file.name, 4, server_id=1, crc=True)
+        rotate = artificial.build_fake_rotate_event(file.name, 4, server_id=1, crc=True)
         state = applied(ingest(fresh(), [rotate, *whole]))
         session = ReceiverSession(epoch=1, source_uuid="mariadb-server-1", flavor="mariadb")
         assert state.apply(state.index + 1, Command(receiver_session=session)).is_accepted
@@ -317,7 +317,7 @@ def test_mariadb_gtid_dump_that_starts_mid_file_records_the_skipped_range_as_a_g
     )
     head = [event.event for event in file.events[:3]]
     tail = [event.event for event in file.events if event.start >= skipped]
-    rotate = artificial.fake_rotate(file.name, 4, server_id=1, crc=True)
+    rotate = artificial.build_fake_rotate_event(file.name, 4, server_id=1, crc=True)
     batches = ingest(fresh(executed=had.copy()), [rotate, *head, told, *tail])
     state = applied(batches, start_set=had)
     assert [(gap.start, gap.end) for gap in state.files[0].gaps] == [(file.events[2].end, skipped)]
@@ -415,7 +415,7 @@ def test_a_missing_transaction_in_a_dump_by_position_is_an_error():
         for event in later.events
         if event.transaction != 0  # the first one
     ]
-    rotate = artificial.fake_rotate(later.name, 4, server_id=1, crc=True)
+    rotate = artificial.build_fake_rotate_event(later.name, 4, server_id=1, crc=True)
     with pytest.raises(MalformedStreamError, match="says 42 bytes and end"):
         ingest(point, [*file.sent_from(point.dump_position), rotate, *sent])
 
@@ -484,13 +484,13 @@ def test_decreasing_sequence_numbers_and_purged_transactions_are_refused():
     file = MariaDBFile().begin().insert(5, server=1).insert(4, server=2)
     with pytest.raises(SequenceOutOfOrderError, match="0-2-4 after number 5"):
         ingest(fresh(allows_out_of_order_sequences=False), file.sent_from(4))
-    with pytest.raises(GapError, match="0-2-4"):
+    with pytest.raises(PurgedTransactionsError, match="0-2-4"):
         ingest(fresh(), [*list(file.sent_from(4))[:-5], *following([(0, 1, 5), (0, 2, 4)])])
     assert ingest(fresh(), [*file.sent_from(4), *following([(0, 1, 5), (0, 2, 4)])])
     # The relay begins at a position that comes after a higher number.
     assert ingest(fresh(executed=gtids("0-1-8")), following([(0, 1, 7), (0, 2, 10)]))
     file = MariaDBFile().begin(gtids("0-1-3,0-2-9"))
-    with pytest.raises(GapError, match="0-2-"):
+    with pytest.raises(PurgedTransactionsError, match="0-2-"):
         ingest(fresh(executed=gtids("0-1-3")), file.sent_from(4))
     # A position of the domain is enough, whoever of its servers wrote the last.
     assert ingest(fresh(executed=gtids("0-2-9")), file.sent_from(4))

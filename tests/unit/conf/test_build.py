@@ -8,7 +8,7 @@ from zipfile import ZipFile
 
 import pytest
 
-from kingbus.version import of_files
+from kingbus.version import version_from_file_digest
 from tests.support import skips
 from tests.support.installations import REPOSITORY
 
@@ -44,7 +44,7 @@ def test_stray_files_are_excluded_from_wheel_and_sdist(tmp_path: Path) -> None:
     skips.require_git()
     checkout = tmp_path / "checkout"
     create(checkout, TRACKED)
-    release = f"kingbus-{of_files(checkout / 'kingbus')}"
+    release = f"kingbus-{version_from_file_digest(checkout / 'kingbus')}"
     for command in (["git", "init", "--quiet"], ["git", "add", "--force", "."]):
         subprocess.run(command, cwd=checkout, check=True)
     create(checkout, UNTRACKED | BUILT_BEFORE)

@@ -18,7 +18,7 @@ from packaging.utils import canonicalize_name
 
 from kingbus import config
 from kingbus.daemon.startup.replacement import rejoin_instructions
-from kingbus.version import RELEASE, of_files
+from kingbus.version import RELEASE, version_from_file_digest
 from tests.support import skips
 from tests.support.cluster import KingbusNode
 
@@ -200,7 +200,9 @@ def test_dockerfile_copies_every_file_needed_to_build_the_wheel(
     made = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert made.returncode == 0, made.stderr
     (wheel,) = tmp_path.glob("*.whl")
-    assert wheel.name.startswith(f"kingbus-{of_files()}-"), "without git, its files name it"
+    assert wheel.name.startswith(f"kingbus-{version_from_file_digest()}-"), (
+        "without git, its files name it"
+    )
     held = {name for name in ZipFile(wheel).namelist() if name.startswith(package)}
     listed = ["git", "-C", str(ROOT), "ls-files", package]
     tracked = subprocess.run(listed, capture_output=True, text=True, check=True)

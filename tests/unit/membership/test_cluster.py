@@ -219,14 +219,14 @@ def test_learner_must_be_up_for_promotion_if_the_new_majority_needs_it():
 def test_voter_replacement_goes_through_a_joint_configuration():
     """Both are members until the old half is left; then the old one is removed for ever."""
     joint = cluster_of(1, 2, 3, learners=(4,)).apply(10, swap(3, 4))
-    assert (joint.voters, joint.outgoing_voter_ids, joint.learners) == ((1, 2, 4), (1, 2, 3), ())
+    assert (joint.voters, joint.outgoing, joint.learners) == ((1, 2, 4), (1, 2, 3), ())
     assert [each.id for each in joint] == [1, 2, 3, 4]
     for change in (add(5), remove(2), update(1, "http://x:1"), swap(1, 5)):
         with pytest.raises(JointConfigurationError):
             joint.apply(11, change)
 
     after = joint.left(11)
-    assert (after.voters, after.outgoing_voter_ids, after.index) == ((1, 2, 4), (), 11)
+    assert (after.voters, after.outgoing, after.index) == ((1, 2, 4), (), 11)
     assert after == Cluster.from_record(after.to_record())
     with pytest.raises(RemovedMemberError):
         after.find("n3")
@@ -282,7 +282,7 @@ def test_membership_change_needs_a_live_majority_in_every_intermediate_configura
             continue
         for up in itertools.product((False, True), repeat=len(members)):
             active = set(itertools.compress(members, up))
-            led_through = (found.voters, after.voters, after.outgoing_voter_ids)
+            led_through = (found.voters, after.voters, after.outgoing)
             wanted = all(decides(voters, active) for voters in led_through)
             if change.kind is ChangeKind.UPDATE and size > 1:
                 # It may be away from then on; a single voter has nobody to be away from.
@@ -360,7 +360,7 @@ def test_membership_invariants_hold_after_any_sequence_of_changes(history):
         assert len({each.name for each in found}) == len(found)
         assert not {each.id for each in found} & found.removed
         assert found.removed >= before.removed
-        assert bool(found.outgoing_voter_ids) == found.is_joint
+        assert bool(found.outgoing) == found.is_joint
         assert Cluster.from_record(found.to_record()) == found
 
 

@@ -123,4 +123,4 @@ def test_a_member_round_trips_through_the_context_of_a_conf_change():
         promote=True,
     )
 
-    assert Member.from_protobuf(member.to_protobuf()) == member
+    assert Member.from_context(member.to_context()) == member

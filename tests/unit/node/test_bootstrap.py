@@ -158,7 +158,7 @@ async def test_a_new_member_bootstraps_while_all_peers_are_down(directory):
 
     assert found.path == "start"
     assert found.bootstrap == CLUSTER.members
-    assert found.cluster == CLUSTER.without_members()
+    assert found.cluster == CLUSTER.emptied()
     assert directory.identity == found.identity
     assert (found.identity.member_id, found.identity.cluster_id) == (
         CLUSTER.named("a").id,
@@ -273,7 +273,7 @@ async def test_joining_node_takes_member_and_cluster_ids_from_the_newest_peer_re
     assert (found.path, found.bootstrap) == ("join", ())
     assert (found.identity.member_id, found.identity.cluster_id) == (77, CLUSTER.cluster_id)
     assert found.expected_membership == GROWN
-    assert found.cluster == GROWN.without_members()
+    assert found.cluster == GROWN.emptied()
 
 
 @pytest.mark.parametrize(

@@ -58,7 +58,7 @@ def test_member_change_round_trips_through_conf_change_encoding(change):
 
 def test_legacy_v1_conf_change_is_decoded():
     """Bootstrap entries are of the older form."""
-    change = ConfChange(ConfChangeType.ADD_NODE, 3, NEW.to_protobuf().SerializeToString())
+    change = ConfChange(ConfChangeType.ADD_NODE, 3, NEW.to_context().SerializeToString())
 
     assert to_member_change(change, CLUSTER) == MemberChange(kind=ChangeKind.ADD, member=NEW)
 
@@ -81,25 +81,25 @@ def single(kind, number, context=b""):
                 ConfChangeSingle(ConfChangeType.REMOVE_NODE, 1),
                 ConfChangeSingle(ConfChangeType.ADD_NODE, 3),
             ),
-            context=NEW.to_protobuf().SerializeToString(),
+            context=NEW.to_context().SerializeToString(),
         ),
         ConfChangeV2(
             changes=(
                 ConfChangeSingle(ConfChangeType.ADD_NODE, 3),
                 ConfChangeSingle(ConfChangeType.REMOVE_NODE, 3),
             ),
-            context=NEW.to_protobuf().SerializeToString(),
+            context=NEW.to_context().SerializeToString(),
         ),
         ConfChangeV2(
             changes=(
                 ConfChangeSingle(ConfChangeType.ADD_NODE, 2),
                 ConfChangeSingle(ConfChangeType.REMOVE_NODE, 1),
             ),
-            context=LEARNER.to_protobuf().SerializeToString(),
+            context=LEARNER.to_context().SerializeToString(),
         ),
         single(ConfChangeType.ADD_NODE, 3, b"\xff\xff"),
-        single(ConfChangeType.ADD_NODE, 4, NEW.to_protobuf().SerializeToString()),
-        single(ConfChangeType.ADD_LEARNER_NODE, 3, NEW.to_protobuf().SerializeToString()),
+        single(ConfChangeType.ADD_NODE, 4, NEW.to_context().SerializeToString()),
+        single(ConfChangeType.ADD_LEARNER_NODE, 3, NEW.to_context().SerializeToString()),
     ],
 )
 def test_unsupported_or_malformed_conf_change_raises_membership_error(change):

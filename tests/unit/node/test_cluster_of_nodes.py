@@ -384,7 +384,7 @@ async def test_a_voter_is_replaced_by_a_new_member():
         await cluster.members["c"].stop()
         cluster.reserve("d")
         member = await leader.node.membership.replace(cluster.ids["c"], "d", [cluster.url("d")])
-        assert not member.is_incoming_voter
+        assert not member.entering
         assert not leader.node.cluster.is_joint
         assert {each.name for each in leader.node.cluster} == {"a", "b", "d"}
         await propose(leader, b"meanwhile")  # decided by a and b, although d does not run yet

@@ -99,7 +99,7 @@ def commit(feed: Feed, *sizes: int) -> None:
 
 def shown(replica: Together) -> tuple[object, ...]:
     at = replica.progress
-    return at.state, at.file, at.position, at.unsent_time, at.last_gtid
+    return at.state, at.file, at.position, at.oldest_unsent_event_time, at.last_gtid
 
 
 # -- valid entries ----------------------------------------------------------------------------

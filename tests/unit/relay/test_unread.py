@@ -235,7 +235,9 @@ def test_sendfile_and_buffered_dumps_send_the_same_events(
             assert not beats_in_transactions(replica)
             assert replica.progress.position == copied.progress.position
             assert replica.progress.last_gtid == copied.progress.last_gtid
-            assert bool(replica.progress.unsent_time) == bool(copied.progress.unsent_time)
+            assert bool(replica.progress.oldest_unsent_event_time) == bool(
+                copied.progress.oldest_unsent_event_time
+            )
             if request.heartbeat_period_s is None:
                 assert bytes(replica.raw) == bytes(copied.raw)
         feed.node.close()

@@ -116,7 +116,7 @@ def without_beats(replica: Replica) -> list[bytes]:
 def facts(replica: Replica) -> tuple[object, ...]:
     """What status pages show of a dump."""
     at = replica.progress
-    return at.state, at.file, at.position, at.unsent_time, at.last_gtid
+    return at.state, at.file, at.position, at.oldest_unsent_event_time, at.last_gtid
 
 
 @pytest.mark.parametrize("sizes", [(5, 70), (5,) * 40], ids=["few packets", "many"])

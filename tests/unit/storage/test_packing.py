@@ -14,7 +14,7 @@ from kingbus.state.command import head_bytes
 from kingbus.state.retention import NodeDiskUsage
 from kingbus.storage.at_rest import Keyring
 from kingbus.storage.errors import CorruptRecordError, MissingEncryptionKeyError, StorageError
-from kingbus.storage.note_seal import open_note
+from kingbus.storage.note_seal import decrypt_span_summary
 from kingbus.storage.packing import Packing
 from kingbus.storage.repair import CannotRepairError, repair_log
 from kingbus.storage.segment import PACKING_TEMP_FILE
@@ -162,9 +162,13 @@ def test_log_index_records_are_encrypted_like_new_log_entries():
     note = sealed.encrypt_span_summary(TEXT)
 
     assert TEXT not in note
-    assert sealed.open_note(note) == sealed.open_note(clear.encrypt_span_summary(TEXT)) == TEXT
-    assert clear.open_note(note) is None
-    assert open_note(note[:-1], KEYS) is open_note(note[:10], KEYS) is None
+    assert (
+        sealed.decrypt_span_summary(note)
+        == sealed.decrypt_span_summary(clear.encrypt_span_summary(TEXT))
+        == TEXT
+    )
+    assert clear.decrypt_span_summary(note) is None
+    assert decrypt_span_summary(note[:-1], KEYS) is decrypt_span_summary(note[:10], KEYS) is None
 
 
 def test_reader_opened_before_segment_compaction_still_reads_correct_data(logs):
