@@ -164,7 +164,7 @@ class SourceFailover:
         examined = await self._examine_candidate(login, context)
         if self._already_replicates_from(stored, examined):
             raise ConflictError(
-                f"no failover is needed: the cluster already pulls from {address}",
+                f"the cluster already pulls from {address}",
                 code=ALREADY_SOURCE,
             )
         _check_no_promotion_conflict(examined.relay_source_state.choice, address, request)

@@ -164,7 +164,7 @@ class NodeOperations:
             )
         if status.is_installing:
             return UnavailableError(
-                "not ready for replicas: this node is installing a snapshot from the leader",
+                "this node is installing a snapshot from the leader",
                 code=CATCHING_UP,
             )
         if self._health.get_log_damage():

@@ -99,7 +99,9 @@ def opened_target(url: str, password_file: Path | None) -> "Iterator[RestoredSer
     from kingbus.procedures.recovery.target import RestoredServer
     from kingbus.security.secrets import Secret
 
-    secret = Secret(password(password_file, "KINGBUS_TARGET_PASSWORD") or "")
+    secret = Secret(
+        password(password_file, "KINGBUS_TARGET_PASSWORD", "--target-password-file") or ""
+    )
     server = RestoredServer(
         Address.parse(address), user=user, password=secret, policy=build_login_policy()
     )

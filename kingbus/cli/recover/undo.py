@@ -185,7 +185,12 @@ def undo(
         accepted_risk_options=frozenset(option for option, is_given in accepts.items() if is_given),
         limit=limit,
     )
-    secret = Secret(option_values.password(target_password_file, "KINGBUS_TARGET_PASSWORD") or "")
+    secret = Secret(
+        option_values.password(
+            target_password_file, "KINGBUS_TARGET_PASSWORD", "--target-password-file"
+        )
+        or ""
+    )
     report, policy = UndoReport(target=address), build_login_policy()
     shown: set[str] = set()
 

@@ -264,6 +264,12 @@ class RecoveryVerifier:
                 self.warnings += warnings.indirect_write_warnings(
                     changes.get(INDIRECT_STATEMENT_KIND, ()), indirect
                 )
+        except TargetError as error:
+            self.warnings.append(
+                "the check for unlogged effects of foreign keys, triggers and views failed: "
+                f"{error}"
+            )
+        try:
             self.warnings += warnings.prepared_xa_warnings(self._target.list_prepared_xa_ids())
         except TargetError as error:
             self.warnings.append(f"the check for prepared XA transactions failed: {error}")
