@@ -111,7 +111,7 @@ class FakeLag:
 
 
 class FakeNode:
-    is_behind_members = False
+    is_behind_known_membership = False
     applied = known_commit = 0
 
     def __init__(self, shared: Shared, name: str) -> None:
@@ -274,12 +274,12 @@ class FakeReceiverStatus:
     address: str = ""
     seconds_behind_source: int | None = None
     semi_sync_active: bool = False
-    acknowledged: tuple[str, int] = ("", 0)
-    received_until: float | None = None
+    acknowledged_position: tuple[str, int] = ("", 0)
+    received_until_source_time: float | None = None
     clock_difference: float | None = None
     source_keeps_seconds: int = 0
     is_encrypted: bool | None = None
-    code: str = ""
+    decision_code: str = ""
     hint: str = ""
     choice: Any = None
     problems: tuple[Any, ...] = ()
@@ -398,14 +398,14 @@ class FakeReceiver:
             clock=0,
         )
 
-    def expect(self, _config: SourceConfig) -> None:
+    def expect_password_change(self, _config: SourceConfig) -> None:
         pass
 
     def status(self) -> FakeReceiverStatus:
         return self.now
 
     @contextmanager
-    def held(self) -> Iterator[None]:
+    def suspend_replication(self) -> Iterator[None]:
         self.holds += 1
         try:
             yield
@@ -420,13 +420,13 @@ class FakeReceiver:
         assert self.holds
         await self.halts()
 
-    def unseen_seconds(self) -> float:
+    def seconds_source_ran_unseen(self) -> float:
         return 0.0
 
     def last_poll(self, _address: str) -> None:
         return None
 
-    def link(self) -> SessionState:
+    def get_session_state(self) -> SessionState:
         return self.session
 
     def reconnect_if_source_was_down(self) -> None:
@@ -489,7 +489,7 @@ class FakeListener:
         self._node = node
         self.operations: Operations | None = None
         self.is_running = False
-        self.is_leaving = False
+        self.is_moving_replicas_away = False
         self.attached: list[ReplicaStatus] = []
         self.taken: set[str] = set()
 
@@ -596,18 +596,18 @@ async def fake_content(file: str, offset: int, size_max: int) -> FakeChunk | Non
 
 @dataclass(frozen=True, kw_only=True)
 class FakeArchiveStatus:
-    target: str = "s3://bucket/one/"
-    serving: bool = True
-    archiving: bool = False
+    store_location: str = "s3://bucket/one/"
+    serves_replicas: bool = True
+    is_uploading_node: bool = False
     files: int = 1
     files_behind: int = 2
     files_missing: int = 0
-    oldest: str = "binlog.000001"
-    newest: str = "binlog.000001"
+    oldest_file_name: str = "binlog.000001"
+    newest_file_name: str = "binlog.000001"
     last_success: float | None = None
     error: str = ""
-    errors: int = 0
-    damaged: tuple[str, ...] = ()
+    error_count: int = 0
+    damage_messages: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -620,7 +620,7 @@ class FakeArchivedFile:
     key: str = "files/binlog.000001"
     sha256: str = "00"
     compression: str = "none"
-    before: GtidSet = field(default_factory=GtidSet)
+    gtids_before: GtidSet = field(default_factory=GtidSet)
     after: GtidSet = field(default_factory=GtidSet)
 
 
@@ -633,7 +633,7 @@ class FakeArchive:
         self._status = status
         self.until = until
         self.error = error
-        self.key_error = self.unreadable = ""
+        self.key_error = self.catalogue_read_error = ""
         self.gtids = GtidSet.parse(gtids)
 
     def latest_recoverable_point(self) -> tuple[float | None, GtidSet]:
@@ -649,7 +649,7 @@ class FakeArchive:
     def files(self) -> list[FakeArchivedFile]:
         return [FakeArchivedFile()]
 
-    def has(self, row: FileRow) -> bool:
+    def is_file_archived(self, row: FileRow) -> bool:
         return row.ordinal == 1
 
 
@@ -674,29 +674,29 @@ class FakeChannel:
     source: SourceOperations
     archive: FakeArchive | None = None
     properties: MemorySource = field(default_factory=MemorySource)
-    events = staticmethod(fake_events)
-    content = staticmethod(fake_content)
+    list_binlog_events = staticmethod(fake_events)
+    read_binlog_bytes = staticmethod(fake_content)
 
 
 @dataclass
 class FakeKeys:
     secret: ClusterSecret | None
 
-    async def wait(self) -> ClusterSecret:
+    async def wait_for_cluster_key(self) -> ClusterSecret:
         if self.secret is None:
             raise UnavailableError("this node does not have the cluster key yet")
         return self.secret
 
     @property
-    def lineage(self) -> AuthorityLineage | None:
+    def client_ca_history(self) -> AuthorityLineage | None:
         return (
             AuthorityLineage(trust=TrustedAuthorities(secret=self.secret))
             if self.secret is not None
             else None
         )
 
-    async def in_use(self) -> bytes:
-        return (await self.wait()).key
+    async def export_keys_for_peer(self) -> bytes:
+        return (await self.wait_for_cluster_key()).key
 
 
 @dataclass

@@ -158,7 +158,7 @@ class MemorySource:
     def bytes_until_purge(self, file: str) -> int | None:
         return {"binlog.000003": 5000}.get(file)
 
-    def as_of(self, end: LogEnd) -> "MemorySource":
+    def as_of_recovery_end(self, end: LogEnd) -> "MemorySource":
         return replace(
             self, executed=str(end.executed), files=[(end.file, end.position)], semi_sync=False
         )

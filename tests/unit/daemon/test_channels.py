@@ -63,7 +63,7 @@ class FailingChannel:
         finally:
             self.is_running = False
 
-    async def end(self) -> None:
+    async def shut_down(self) -> None:
         assert self.is_running
         self.ends += 1
 

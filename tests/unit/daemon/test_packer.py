@@ -23,7 +23,7 @@ class Members:
     def knows_member_versions(self) -> bool:
         return self.is_known
 
-    def lowest_version(self) -> int:
+    def common_log_version(self) -> int:
         return self.version
 
 

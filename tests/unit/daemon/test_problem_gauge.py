@@ -54,7 +54,7 @@ async def test_stale_health_check_result_is_exported_as_a_problem_metric(autojum
 async def test_backlog_is_reported_as_unknown_when_the_disk_read_times_out(autojump_clock):
     disk = StalledDisk()
     state = SimpleNamespace(visible=SimpleNamespace(index=9))
-    log = SimpleNamespace(state=state, reading=trio.CancelScope, read_rows=disk.read)
+    log = SimpleNamespace(state=state, guard_long_read=trio.CancelScope, read_rows=disk.read)
     backlogs = BacklogMeter(
         node=SimpleNamespace(status=lambda: SimpleNamespace(leader_id=1, member_id=1)),
         transport=None,

@@ -90,7 +90,7 @@ async def test_cached_gtid_strings_are_evicted_when_their_archived_binlog_is_del
             return GtidSet()
 
     archive, lists = FakeArchive(), BinlogFileLister()
-    held = [FakeArchivedFile(before=Counted())]
+    held = [FakeArchivedFile(gtids_before=Counted())]
     for files in (held, held, [], held):
         monkeypatch.setattr(archive, "files", lambda files=files: files)
         assert len([each async for each in lists.list_archived_files(archive)]) == len(files)

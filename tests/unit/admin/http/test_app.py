@@ -676,7 +676,7 @@ async def test_readiness_probe_returns_503_when_the_listener_is_stopped(pair: Pa
     await browser.data("PUT", "/binlog/server/start", server)
     await browser.data("GET", "/ready")
     assert pair.n2.operations.node.is_ready
-    pair.n2.listener.is_leaving = True
+    pair.n2.listener.is_moving_replicas_away = True
     refused = await browser.refused("GET", "/ready")
     assert refused == (503, "the listener for replicas is about to close")
     await browser.data("PUT", "/binlog/server/stop")

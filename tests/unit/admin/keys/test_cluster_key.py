@@ -144,7 +144,7 @@ async def test_node_joining_after_key_rotation_ignores_the_old_key_until_it_catc
     file = tmp_path / "configured"
     (replace(present, decrypt_only_keys=(former,)) if keeps_former else present).store(file)
     joined = rig.keeper(rig.pair.n2, file)
-    rig.pair.n2.node.is_behind_members = True
+    rig.pair.n2.node.is_behind_known_membership = True
     await rig.announce(former)
     for do in (joined.load, joined.step):
         await do()

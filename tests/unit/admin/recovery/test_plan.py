@@ -65,7 +65,7 @@ async def test_recovery_planning_is_cancelled_when_the_client_disconnects(
         finally:
             ended.set()
 
-    monkeypatch.setattr(recoveries, "plan", endless)
+    monkeypatch.setattr(recoveries, "build_recovery_plan", endless)
     body = json.dumps({"backup_gtids": "", "until": "2026-01-01"}).encode()
     head = b"POST /recovery/plan HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body)
     with trio.fail_after(20):
@@ -120,11 +120,11 @@ async def test_recovery_target_time_is_final_only_once_the_relay_has_received_la
     async def certain(until: str) -> tuple[bool, str | None]:
         body = {**backup, "until": f"1970-01-01T{until}Z"}
         data = await Browser(pair.n2).data("POST", path, body)
-        return data["certain"], data["received_until"]
+        return data["certain"], data["received_until_source_time"]
 
     last = "1970-01-01T00:17:14Z"
     assert await certain("00:20:00") == (False, last)
-    pair.n1.receiver.now.received_until = 1199.5
+    pair.n1.receiver.now.received_until_source_time = 1199.5
     assert await certain("00:20:00") == (False, "1970-01-01T00:19:59Z")
     assert await certain("00:19:59") == (True, None)
 
@@ -137,7 +137,7 @@ async def test_recovery_to_a_very_recent_time_waits_for_a_source_heartbeat(
     pair, until = Pair(), time.time() - 1
     hold(pair.n2)
     told = [
-        FakeReceiverStatus(status=status, received_until=received)
+        FakeReceiverStatus(status=status, received_until_source_time=received)
         for status, received in (
             ("running", None),
             ("running", until - 5),
@@ -290,7 +290,7 @@ def test_recover_plan_prints_the_time_up_to_which_the_log_is_complete(
     told = capsys.readouterr().out
     assert "certainly has everything only up to 1970-01-01T00:17:14Z" in told
     assert "--last-received" in told
-    api.pair.n1.receiver.now.received_until = 1200
+    api.pair.n1.receiver.now.received_until_source_time = 1200
     assert invoke(["recover", "plan", *options]) == 0
     assert "surely" not in capsys.readouterr().out
 

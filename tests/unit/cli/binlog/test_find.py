@@ -159,7 +159,7 @@ def test_find_warns_if_the_relay_has_not_yet_received_the_requested_time_range(
     status: dict[str, object], until: int | None, why: str
 ) -> None:
     receiver = {"status": "running", "mysql_addr": "db:3306", "seconds_behind_source": 0}
-    receiver |= {"received_until": "2023-11-14T22:13:20Z", "last_received": "2023-11-14T22:00:00Z"}
+    receiver |= {"received_until_source_time": "2023-11-14T22:13:20Z", "last_received": "2023-11-14T22:00:00Z"}
     told = explain_receiver_lag(receiver | status, until=until, now=START + 1)
     assert why in told
     assert bool(told) == bool(why)

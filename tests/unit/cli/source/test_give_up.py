@@ -22,8 +22,8 @@ Captured = pytest.CaptureFixture[str]
 def given_up(api: RunningApi, log: RelayNode, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """The bodies of the requests that would give something up."""
     channel = api.pair.n2.channel
-    channel.events = partial(read_binlog_events, log.relay)
-    channel.content = partial(read_chunk, log.relay)
+    channel.list_binlog_events = partial(read_binlog_events, log.relay)
+    channel.read_binlog_bytes = partial(read_chunk, log.relay)
     bodies: list[Any] = []
     ask = AdminClient.ask
 

@@ -35,7 +35,7 @@ class Listener:
     fingerprint = b""
     revoked = Revocations()
 
-    def revoke(self, revoked: Revocations) -> None:
+    def set_revoked_certificates(self, revoked: Revocations) -> None:
         self.revoked = revoked
 
 
@@ -46,7 +46,7 @@ class Issuer:
         self.present: AuthorityLineage | None = None
         self.revocations = Revocations()
 
-    def lineage(self) -> AuthorityLineage | None:
+    def authority_lineage(self) -> AuthorityLineage | None:
         return self.present
 
     def revoked(self) -> Revocations:
