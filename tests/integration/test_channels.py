@@ -302,7 +302,7 @@ def test_channel_from_the_config_file_is_created_at_first_start(
     assert removed.returncode == 0, removed.stderr
     node.stop()
     node.start()
-    told = "channels.orders: in the configuration file, but the channel was removed"
+    told = "channels.orders: still listed in the configuration file, but the channel was removed"
     wait_for(
         lambda: any(each.startswith(told) for each in node.status()["warnings"]),
         what="the difference to be told",

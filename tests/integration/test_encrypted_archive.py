@@ -143,7 +143,9 @@ def test_losing_an_old_archive_key_affects_only_files_encrypted_with_that_key(
 
     done = run_kingbus("archive", "verify", *config)
     assert done.returncode == 1
-    for entry in re.findall(rf"(catalogue/\S+): needs key {old.key_id}", done.stdout):
+    for entry in re.findall(
+        rf"(catalogue/\S+): decrypting this object needs key {old.key_id}", done.stdout
+    ):
         (place / entry).unlink()
     for words in (("archive", "verify", *config), ("config", "check", str(node.config_file))):
         done = run_kingbus(*words)
