@@ -97,11 +97,7 @@ class Unstable:
         """
         held = self.term(index)
         if held is None:
-            self._logger.info(
-                "ignoring a completed disk write up to index %d, because that Raft log entry is "
-                "no longer waiting to be written",
-                index,
-            )
+            self._logger.info("entry at index %d missing from unstable log; ignoring", index)
             return
         if index < self.offset:
             self._logger.info(
@@ -112,8 +108,8 @@ class Unstable:
             return
         if held != term:
             self._logger.info(
-                "ignoring a completed disk write of the Raft log entry (index,term)=(%d,%d), "
-                "because the entry (%d,%d) has replaced it",
+                "entry at (index,term)=(%d,%d) mismatched with entry at (%d,%d) in unstable log; "
+                "ignoring",
                 index,
                 term,
                 index,

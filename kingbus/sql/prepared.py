@@ -49,7 +49,7 @@ class PreparedStatements:
         if any(
             token.text == "?" and token.kind is TokenKind.OPERATOR for token in tokenize_sql(sql)
         ):
-            raise not_supported_error("a prepared statement with ? parameter markers")
+            raise not_supported_error("a prepared statement with parameters")
         statement = parse_sql_statement(sql)
         if isinstance(statement, Select):
             require_only_system_tables(statement)

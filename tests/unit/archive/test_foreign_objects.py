@@ -11,10 +11,10 @@ from tests.support.archived_node import ArchivedNode
 
 FOREIGN = {
     "empty": (b"", "it is empty"),
-    "list": (b"[]", "a value has another type"),
-    "deep": (b"[" * 200_000, "it is not JSON"),
-    "binary": (b"\xff\xfe\x00", "it is not JSON"),
-    "cut": (b'{"version": 1,', "it is not JSON"),
+    "list": (b"[]", "a value has another type than expected in the JSON"),
+    "deep": (b"[" * 200_000, "the content cannot be parsed, because it is not JSON"),
+    "binary": (b"\xff\xfe\x00", "the content cannot be parsed, because it is not JSON"),
+    "cut": (b'{"version": 1,', "the content cannot be parsed, because it is not JSON"),
     "another": (b'{"name": "x"}', "it has no version"),
 }
 

@@ -114,7 +114,9 @@ async def test_restore_reports_archive_gaps_with_a_remedy() -> None:
     store.objects[key], store.objects[newest] = whole, b""
     with pytest.raises(RestoreError, match=r"binlog.000005.json") as told:
         planned(store)
-    assert told.value.hint == "--last-file binlog.000004 restores what comes before it"
+    assert told.value.hint == (
+        "--last-file binlog.000004 restores what comes before it (only the older binlog files)"
+    )
     with pytest.raises(RestoreError, match=r"has no file binlog.000009"):
         planned(store, first="binlog.000009")
     with pytest.raises(RestoreError, match="has no archived file"):

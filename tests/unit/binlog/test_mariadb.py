@@ -482,7 +482,7 @@ def test_decreasing_sequence_numbers_and_purged_transactions_are_refused():
     with pytest.raises(InconsistentTransactionError, match="0-1-4 after 0-1-5"):
         ingest(fresh(), file.sent_from(4))
     file = MariaDBFile().begin().insert(5, server=1).insert(4, server=2)
-    with pytest.raises(SequenceOutOfOrderError, match="0-2-4 after number 5"):
+    with pytest.raises(SequenceOutOfOrderError, match="0-2-4 after sequence number 5"):
         ingest(fresh(allows_out_of_order_sequences=False), file.sent_from(4))
     with pytest.raises(PurgedTransactionsError, match="0-2-4"):
         ingest(fresh(), [*list(file.sent_from(4))[:-5], *following([(0, 1, 5), (0, 2, 4)])])
@@ -522,6 +522,7 @@ def test_server_flavor_is_taken_from_the_first_binlog_file():
     session = ReceiverSession(epoch=2, source_uuid="x", flavor="mysql")
     changes = state.apply(state.index + 1, Command(receiver_session=session))
     assert changes.reason == (
+        "server flavors cannot be mixed: "
         "the log comes from a mariadb source, the session from a mysql source"
     )
     # While nothing is held there is nothing that would not fit.

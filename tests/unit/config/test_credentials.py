@@ -286,6 +286,8 @@ def test_reload_keeps_the_server_certificate_if_the_new_one_lacks_server_auth(
         file.write_text(text)
     unfit = f"{cert} is not for servers: its extendedKeyUsage lacks serverAuth"
     assert [kept.refresh(), kept.refresh()] == [False, False]
-    assert kept.problem == f"{unfit}; the previous one is still used"
+    assert kept.problem == (
+        f"{unfit}; the new certificate file is ignored, and the previous one is still used"
+    )
     credentials, problems = read_credentials(wanted, {})
     assert (problems, list(credentials.warnings())) == ([], [f"tls.server: {unfit}"])

@@ -131,7 +131,7 @@ def test_config_values_are_parsed_according_to_the_type_of_their_key(
         (CLEAN.replace(": repl", ":repl"), "space after the colon"),
         (CLEAN.replace("log-level", "Log_Level"), "did you mean log-level"),
         (CLEAN.replace("  user", "user"), "indentation"),
-        (CLEAN + "name: n2", "the key name is given twice, first in line 1"),
+        (CLEAN + "name: n2", "the configuration key name is given twice, first in line 1"),
         (f"```yaml\n{CLEAN}```", "Markdown"),
         (BASE + "retain: {for: 7}", "needs a unit"),
         (BASE + "retain: {for: 1M}", "minutes or months"),

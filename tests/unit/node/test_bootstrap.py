@@ -134,7 +134,7 @@ def test_startup_mode_is_chosen_from_the_data_directory_and_initial_cluster_stat
             replace(CONFIG, initial_cluster=(*LISTED, ("d", ("http://h:3",)))),
             {"identity": None, "has_log": False},
             BootstrapError,
-            "twice",
+            "more than once",
         ),
         (
             replace(CONFIG, is_new=False, initial_cluster=LISTED[:1]),

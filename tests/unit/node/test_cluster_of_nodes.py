@@ -782,7 +782,7 @@ async def test_restart_fails_if_the_log_ends_before_the_applied_index():
         del disk.entries[-1]
         disk.hard_state = HardState(disk.hard_state.term, disk.hard_state.vote, 0)
 
-        with pytest.raises(RestartError, match=rf"index {last - 1}.*{last} applied"):
+        with pytest.raises(RestartError, match=rf"index {last - 1}.*{last} were applied"):
             await cluster.restart("a")
 
 

@@ -172,15 +172,15 @@ async def test_entries_are_not_applied_while_the_disk_is_full(nursery, mock_cloc
     """The database has used up its ballast."""
 
     class Room:
-        takes_state = True
+        has_space_for_state = True
         freed = trio.Event()
 
         async def for_state(self):
-            if not self.takes_state:
+            if not self.has_space_for_state:
                 await self.freed.wait()
 
     bench = await follower(nursery, Writer(), room=Room())
-    Room.takes_state = False
+    Room.has_space_for_state = False
     bench.append(FIRST, commit=2)
     await wait_all_tasks_blocked()
     assert bench.machine.data == []

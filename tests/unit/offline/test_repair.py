@@ -109,6 +109,6 @@ def test_repair_does_not_fetch_from_a_peer_of_another_cluster(tmp_path, peer):
     """Its entries would be of another log."""
     peer.cluster_id = 5
 
-    with pytest.raises(RepairRefusedError, match="of cluster 5"):
+    with pytest.raises(RepairRefusedError, match="a different cluster, 5"):
         list(repair_directory(tmp_path / "whole", peer))
     assert not peer.asked

@@ -141,7 +141,9 @@ async def test_a_backup_position_inside_a_transaction_is_refused(node: RelayNode
 
 
 async def test_backup_position_outside_the_stored_binlogs_is_refused(node: RelayNode) -> None:
-    with pytest.raises(PlanError, match=r"at mysql-bin\.000009:4, which is neither in the log"):
+    with pytest.raises(
+        PlanError, match=r"position mysql-bin\.000009:4, which is neither in the log"
+    ):
         await gtids_before_position(node.relay, "mysql-bin.000009", 4)
     with pytest.raises(PlanError, match="past the end of that file"):
         await gtids_before_position(node.relay, "binlog.000001", 1 << 30)

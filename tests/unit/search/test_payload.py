@@ -72,5 +72,5 @@ def test_search_decompresses_only_the_start_of_a_large_statement() -> None:
 
 def test_archive_chunk_declaring_a_larger_size_than_expected_is_not_decompressed() -> None:
     stored = compress_chunk(bytes(CHUNK_BYTES + 1), "zstd")
-    with pytest.raises(DamagedObjectError, match=f"has {CHUNK_BYTES + 1} bytes instead of 5"):
+    with pytest.raises(DamagedObjectError, match=f"declares {CHUNK_BYTES + 1} bytes instead of 5"):
         decompress_chunk(stored[:20], "zstd", 5)

@@ -159,7 +159,7 @@ def test_partial_revoke_fails_the_check_that_all_tables_are_visible(
 
 
 def test_missing_privilege_error_lists_every_purpose_of_the_privilege() -> None:
-    with pytest.raises(KingbusError, match="remove replication; to set GTIDs and workers"):
+    with pytest.raises(KingbusError, match="remove replication channels; to set GTIDs and workers"):
         Grants().require_privileges(
             restore.REQUIRED_RECOVERY_PRIVILEGES,
             SERVERS["MariaDB"],
@@ -189,7 +189,9 @@ def test_a_refusal_suggests_granting_only_the_missing_privileges() -> None:
     lines.append("GRANT ALL PRIVILEGES ON `shop`.* TO `a`@`%`")
     grants, dialect = Grants(lines=lines, account="a@%"), SERVERS["MySQL 8 and 9"]
     assert grants.satisfies_needs(promotion.REQUIRED_PROMOTION_PRIVILEGES, dialect)
-    with pytest.raises(KingbusError, match="at db to install the semi-sync plugin") as refusal:
+    with pytest.raises(
+        KingbusError, match="at db that are needed to install the semi-sync plugin"
+    ) as refusal:
         grants.require_privileges(
             promotion.REQUIRED_PROMOTION_PRIVILEGES + promotion.INSTALL_PLUGIN_PRIVILEGES,
             dialect,

@@ -201,7 +201,7 @@ def test_unsupported_source_settings_are_refused_with_a_reason(changed, words):
 )
 def test_unsuitable_source_is_refused_with_the_offending_setting_named(changed, words):
     """gtid_mode, binary log, flavor and identities are looked at before anything else."""
-    reason = unfit_source(source_info(**changed), relay_server_id=99, relay_server_uuid=OTHER)
+    reason = unfit_source(source_info(**changed), own_id=99, own_uuid=OTHER)
     assert words in reason and bool(reason) == bool(words), reason
 
 
@@ -209,11 +209,9 @@ def test_unsuitable_source_is_refused_with_the_offending_setting_named(changed, 
 def test_position_mode_accepts_any_gtid_mode(gtid_mode):
     """Sources go from one to the other while they run; what else must be fit still must."""
     known = source_info(gtid_mode=gtid_mode)
-    assert unfit_source(known, relay_server_id=99, relay_server_uuid=OTHER, mode="position") == ""
+    assert unfit_source(known, own_id=99, own_uuid=OTHER, mode="position") == ""
     without = dataclasses.replace(known, has_binlog=False)
-    assert "no binary log" in unfit_source(
-        without, relay_server_id=99, relay_server_uuid=OTHER, mode="position"
-    )
+    assert "no binary log" in unfit_source(without, own_id=99, own_uuid=OTHER, mode="position")
 
 
 def begun(mode):
@@ -329,9 +327,7 @@ async def test_empty_relay_requests_a_gtid_dump_unless_that_would_skip_the_first
 
 def test_the_sources_flavor_must_match_the_configuration_and_the_log():
     """One error names both, in either direction."""
-    reason = unfit_source(
-        source_info(), relay_server_id=99, relay_server_uuid=OTHER, flavor="mariadb"
-    )
+    reason = unfit_source(source_info(), own_id=99, own_uuid=OTHER, flavor="mariadb")
     assert reason == "the source is a mysql server (9.7.4), and a mariadb source is configured"
     assert (
         flavor_mismatch_problem("", config())
@@ -353,7 +349,10 @@ def test_the_sources_flavor_must_match_the_configuration_and_the_log():
         ("0-2-120", ""),
         ("0-1-90,5-1-7", ""),
         ("0-1-30,0-2-31..60", ""),  # the last of the domain counts, whoever wrote it
-        ("", "purged transactions up to 0-1-40, which the relay lacks: it has up to nothing"),
+        (
+            "",
+            "purged transactions up to GTID position 0-1-40, which the relay lacks: it has up to nothing",
+        ),
         ("0-1-39", "it has up to 0-1-39"),
         ("0-2-121", "the source lacks: 0-2-121..121"),
         ("0-1-50,7-1-1", ""),  # the source knows nothing of this domain

@@ -15,14 +15,14 @@ OTHER = replace(BEST, address="b:1")
 @pytest.mark.parametrize(
     ("other", "reason"),
     [
-        (OTHER, "it is as fit as a:1, but comes later in the list of candidates"),
+        (OTHER, "it is as fit as a:1 for promotion, but comes later in the list of candidates"),
         (replace(OTHER, priority=10), "its priority is 10, below the 50 of a:1"),
         (replace(OTHER, verdict="behind", seconds_behind=40, priority=90), "it lags by 40 s"),
         (replace(OTHER, version="8.4.3"), "its version 8.4.3 is newer than 8.0.40 at a:1"),
         (replace(OTHER, verdict="unfit", reason="b:1 is suspect: x"), "it is suspect: x"),
         (
             replace(OTHER, verdict="unreachable", reason="b:1: refused"),
-            "it cannot be asked: refused",
+            "it cannot be asked for its replication state: refused",
         ),
     ],
 )
@@ -56,5 +56,7 @@ def test_candidate_choice_reasons_for_63_servers_fit_the_request_size_limit() ->
         for at in range(62)
     ]
     reasons = explain_candidate_choice("a:1", [*unfit, BEST], {})
-    assert reasons[-1].startswith("not chosen either, and ranked last (46): h16:1, h17:1")
+    assert reasons[-1].startswith(
+        "further servers that were not chosen either, and ranked last (46): h16:1, h17:1"
+    )
     ExplainChoice(candidate="a:1", replaces="s:1", reasons=reasons)

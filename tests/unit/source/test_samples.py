@@ -115,7 +115,7 @@ async def test_source_restored_from_backup_is_detected_after_an_interrupted_hist
         source.instead = instead
         put_back(source)
         await pull.until(lambda: pull.node.state.differing or pull.node.state.epoch == 2)
-        assert pull.node.state.differing.against(SOURCE_UUID)
+        assert pull.node.state.differing.get_divergence(SOURCE_UUID)
         assert pull.node.state.executed == GtidSet.parse(f"{SOURCE_UUID}:1-5")
 
 

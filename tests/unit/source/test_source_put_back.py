@@ -26,7 +26,7 @@ async def test_receiver_stays_stopped_after_the_source_loses_already_relayed_tra
         now_has(source, file_of(range(1, 4)), "1-3")
         source.end()
         await pull.until_status("error", f"relay received from it: {SOURCE_UUID}:4-5 (")
-        assert pull.node.state.differing.against(SOURCE_UUID)
+        assert pull.node.state.differing.get_divergence(SOURCE_UUID)
         sessions = pull.node.sessions()
 
         now_has(source, file_of(range(1, 21), created=1_800_000_000), "1-20")
@@ -117,7 +117,7 @@ async def test_gtid_reuse_by_the_source_is_detected_even_if_its_last_transaction
         now_has(source, other, f"1-20,{OTHER}:1", purged="1-2")
         source.end()
         await pull.until_status("error", f"under the GTIDs {SOURCE_UUID}:3-5")
-        assert pull.node.state.differing.against(SOURCE_UUID)
+        assert pull.node.state.differing.get_divergence(SOURCE_UUID)
 
 
 async def test_suggested_fixes_for_a_restored_source_include_the_channel_name() -> None:

@@ -214,7 +214,7 @@ async def test_revoke_without_effect_produces_a_note() -> None:
     await ask("REVOKE BINLOG_ADMIN ON *.* FROM a@'10.%'", on)
     assert [note[2] for note in await ask("SHOW WARNINGS", on) or []] == [
         "REVOKE changes nothing: 'a'@'10.%' has none of these privileges",
-        "'a'@'10.%' still has this right through SUPER",
+        "after the REVOKE, 'a'@'10.%' still has this right through SUPER",
     ]
 
 

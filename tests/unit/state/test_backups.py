@@ -31,7 +31,7 @@ def test_backup_record_can_be_added_replaced_and_removed() -> None:
     assert again.backups == applied.state.backups
     assert applied.apply(forget("sunday")).is_accepted
     assert not applied.state.backups
-    assert "no backup sunday" in applied.apply(forget("sunday")).reason
+    assert "no backup named sunday" in applied.apply(forget("sunday")).reason
 
 
 @pytest.mark.parametrize("name", ["", "two words", "-x", "a" * 65, "new\nline"])
@@ -50,7 +50,7 @@ def test_backup_records_are_limited_in_number_and_size(monkeypatch: pytest.Monke
     applied = Applied()
     assert applied.apply(note("one", "a:1")).is_accepted
     assert applied.apply(note("two", "a:1")).is_accepted
-    assert "2 backups" in applied.apply(note("three", "a:1")).reason
+    assert "2 registered backups" in applied.apply(note("three", "a:1")).reason
     assert applied.apply(note("two", "a:1-2")).is_accepted
     monkeypatch.setattr(backups, "BACKUPS_BYTES_MAX", 100)
     assert "exceed" in applied.apply(note("two", "a:1:3:5:7:9:11")).reason

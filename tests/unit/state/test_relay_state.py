@@ -149,7 +149,7 @@ def test_event_batch_with_stale_session_or_wrong_sequence_is_ignored() -> None:
     stale, raw = old.cut(file, packets[:4])
     new = applied.session()
 
-    assert "session" in applied.apply(batch_command(stale), raw).reason
+    assert "but the current connection is" in applied.apply(batch_command(stale), raw).reason
 
     meta, raw = new.cut(file, packets[:4])
     assert applied.apply(batch_command(meta), raw).is_accepted
@@ -628,7 +628,7 @@ def test_accepting_a_gap_is_ignored_for_stored_or_malformed_gtids_or_an_empty_re
     assert "missing" in applied.apply(gap("a:2")).reason
     broken = Command(accept_gap=AcceptGap(gtids=b"x"))
     assert not applied.apply(broken).is_accepted
-    assert "empty" in Applied().apply(gap("a:2")).reason
+    assert "without binlog files" in Applied().apply(gap("a:2")).reason
 
 
 def test_cluster_key_cannot_be_overwritten_by_a_second_set_key_command() -> None:
@@ -932,7 +932,7 @@ def test_batch_starting_a_duplicate_or_malformed_binlog_file_is_ignored() -> Non
         assert "epoch" in applied.apply(batch_command(meta), raw).reason
     meta.epoch = 1
     meta.start_position += 4
-    assert "begins" in applied.apply(batch_command(meta), raw).reason
+    assert "must begin at" in applied.apply(batch_command(meta), raw).reason
 
 
 def test_a_file_cannot_begin_inside_a_transaction() -> None:

@@ -350,7 +350,9 @@ def test_compressed_or_encrypted_segment_has_a_version_that_older_releases_refus
     assert struct.unpack_from("<I", data, 8) == (2,)
     struct.pack_into("<I", data, 8, 4)
 
-    with pytest.raises(NewerFormatError, match="has format 4; this version knows up to 3"):
+    with pytest.raises(
+        NewerFormatError, match="has format version 4; this version knows up to format version 3"
+    ):
         logs.open(**OPENING)
 
 
@@ -387,7 +389,7 @@ def test_encrypted_log_fails_to_open_without_its_key(logs):
         with pytest.raises(MissingEncryptionKeyError) as caught:
             logs.open(**OPENING, **options)
         assert f"{path} is sealed with cluster key {KEY.key_id}" in str(caught.value)
-        assert f"this node has {held}" in str(caught.value)
+        assert f"this node's keys are: {held}" in str(caught.value)
         assert "cluster-key-file" in caught.value.explain()
     assert logs.open(**OPENING, keys=Keyring([KEY, OTHER_KEY])).read(1, 2, NO_LIMIT)[0].data == TEXT
 
@@ -448,13 +450,15 @@ def test_a_forged_encrypted_record_is_detected_even_with_correct_checksums(logs,
         put_body(logs, path, second, forged)
         store = logs.open(**OPENING, keys=Keyring([KEY]))
         assert store.read(1, 2, NO_LIMIT)[0].data == TEXT
-        with pytest.raises(CorruptRecordError, match="entry 2: it cannot be decrypted") as caught:
+        with pytest.raises(
+            CorruptRecordError, match="entry 2: the encrypted entry was modified or moved"
+        ) as caught:
             store.read(2, 3, NO_LIMIT)
         assert (caught.value.path, caught.value.offset) == (path, second[0])
         store.abandon()  # closing would end the damaged segment
         *_, last = verify_log(logs.directory, files=logs.disk, keys=Keyring([KEY]))
         assert last.problem is not None
-        assert "entry 2: it cannot be decrypted" in str(last.problem)
+        assert "entry 2: the encrypted entry was modified or moved" in str(last.problem)
         put_body(logs, path, second, second[2])
 
 
@@ -497,7 +501,9 @@ def test_decoding_random_bytes_as_an_encoded_record_raises_value_error(stored, f
     """Whatever lies there: ValueError, no other failure and no data."""
     cipher = Keyring([KEY]).cipher(KEY.key_id, bytes(16))
     if flags & (RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED):
-        with pytest.raises(ValueError, match=r"it|too short"):
+        with pytest.raises(
+            ValueError, match=r"the (stored |encrypted )?entry|the zstd-compressed data"
+        ):
             decode_record_body(stored, flags, cipher, index=1, term=1, entry_type=0)
 
 

@@ -134,7 +134,7 @@ def test_corruption_after_the_last_fsync_marker_is_truncated_as_a_torn_write(log
     assert store.torn_tail is not None
     assert (store.torn_tail.offset, store.torn_tail.reason) == (
         end + 68,
-        "the record's body does not verify",
+        "the record's body does not verify against its checksum in the Raft log",
     )
 
 

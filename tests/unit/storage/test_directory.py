@@ -170,7 +170,10 @@ def test_data_directory_with_a_newer_format_version_is_refused(tmp_path):
     (tmp_path / "FORMAT").write_text("7\n")
 
     for _ in range(2):
-        with pytest.raises(NewerFormatError, match="has format 7; this version knows up to 1"):
+        with pytest.raises(
+            NewerFormatError,
+            match="has format version 7; this version knows up to format version 1",
+        ):
             DataDirectory.open_or_create(tmp_path)
 
 

@@ -227,7 +227,7 @@ def test_a_peer_with_a_different_entry_in_the_middle_is_not_used_for_repair():
     entry = member.peer[index]
     member.peer[index] = Entry(entry.term - 1, index, entry.type, entry.data)
 
-    with pytest.raises(CannotRepairError, match=f"had term {entry.term} here"):
+    with pytest.raises(CannotRepairError, match=f"had term {entry.term} on this node"):
         member.repair()
 
 

@@ -129,7 +129,9 @@ def test_segment_header_with_a_newer_format_version_is_refused():
     data[8] = 4
     disk.pwritev(fd, [data], 0)
 
-    with pytest.raises(NewerFormatError, match="has format 4; this version knows up to 3"):
+    with pytest.raises(
+        NewerFormatError, match="has format version 4; this version knows up to format version 3"
+    ):
         read_header(disk, fd, PATH)
 
 

@@ -196,7 +196,10 @@ def test_next_promotion_step_is_chosen_from_server_and_relay_state(
         ("own primary", scene(new=new(is_in_group=True))),
         ("to set up and", scene(new=new(grants=Grants(lines=["GRANT SUPER ON *.* TO u"])))),
         ("old:3306 .* to set read-only", scene(old=old(grants=Grants()))),
-        ("old:3306 to read the replica", scene(old=old(guards=READ_ONLY, grants=Grants()))),
+        (
+            "old:3306 that are needed to read the replica",
+            scene(old=old(guards=READ_ONLY, grants=Grants())),
+        ),
         ("is stopped", scene(relay=replace(RELAY, status="stopped"), old=old(executed=upto(10)))),
         (
             "Duplicate",

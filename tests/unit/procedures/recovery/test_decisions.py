@@ -357,7 +357,7 @@ def test_next_recovery_step_is_chosen_from_replica_status_and_gtid_executed(
             "1-8",
             "has read everything, but has not applied .*:9$",
         ),
-        ({}, "1-10", "has transactions that are not before the end: .*:10$"),
+        ({}, "1-10", "has transactions that are not before the end point of the recovery: .*:10$"),
     ],
 )
 def test_a_server_that_cannot_continue_replicating_raises_an_error_with_the_reason(
@@ -477,7 +477,11 @@ def test_recovery_target_tries_the_next_node_when_it_cannot_connect() -> None:
 @pytest.mark.parametrize(
     ("error", "reached", "why"),
     [
-        (ThreadError(), False, "cannot reach any member: 10.0.0.2:3390 does not answer"),
+        (
+            ThreadError(),
+            False,
+            "cannot reach any member of the kingbus cluster: 10.0.0.2:3390 does not answer",
+        ),
         (ThreadError(1045, "Access denied"), True, "the recovery was removed"),
     ],
 )
