@@ -77,7 +77,7 @@ def version(scratch: Path) -> str:
             if file.is_file() and is_built(str(file)):
                 (scratch / file.parent).mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(file, scratch / file)
-        return own["of_files"](scratch / "kingbus")
+        return own["version_from_file_digest"](scratch / "kingbus")
 
     if Path(".git").exists() or Path("PKG-INFO").exists():
         with suppress(ModuleNotFoundError, LookupError):  # setuptools-scm or git is not installed

@@ -47,7 +47,7 @@ class BlockingCallRunner:
 
 class WriterThread:
     """A dedicated thread that writes single small entries to the Raft log with little latency.
-    Implements `node.machine.Writer`.
+    Implements `node.machine.LogWriterThread`.
 
     Two locks hand each write to the thread and signal its end. The event loop does not do the write
     itself, because a stalled disk would then block the whole node.

@@ -41,7 +41,7 @@ class AllChannelsView:
 
     def default_source_last_idle_at(self) -> float | None:
         """Return when the default channel's source server was last known to have sent its whole
-        binary log, or None if that is unknown. See `Receiver.last_idle_heartbeat_time`.
+        binary log, or None if that is unknown. See `BinlogReceiver.last_idle_heartbeat_time`.
         """
         return self._channels().default.receiver.last_idle_heartbeat_time
 

@@ -29,7 +29,7 @@ POLL_SECONDS = 1.0
 
 class DiskSpaceMonitor:
     """Tracks whether the data directory's disk is full, and makes writes to the Raft log and the
-    database wait until space is freed. Implements `node.machine.DiskSpaceMonitor`.
+    database wait until space is freed. Implements `node.machine.DiskSpace`.
     """
 
     def __init__(

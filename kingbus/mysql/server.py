@@ -463,8 +463,8 @@ class ServerConnection:
         self._events.append(PasswordCheckRequest(password=password))
 
     def password_checked(self, *, matches: bool) -> None:
-        """Continue the login after the caller has handled a CheckPassword event. `matches` says
-        whether the client's password matched the stored hash.
+        """Continue the login after the caller has handled a PasswordCheckRequest event. `matches`
+        says whether the client's password matched the stored hash.
         """
         self._assert_phase(ConnectionPhase.CHECK_PASSWORD)
         assert self._account is not None

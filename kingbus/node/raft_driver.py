@@ -810,7 +810,7 @@ class RaftDriver:
         held = self._raw.uncommitted_size
         return not held or not size or held + size <= self.settings.uncommitted_bytes_max
 
-    # --- for membership changes and handovers (leader_retry.Driver) ---
+    # --- for membership changes and handovers (leader_retry.RaftLeaderInterface) ---
 
     def check_leader(self) -> None:
         """Raise NotLeaderError unless this node is the Raft leader."""

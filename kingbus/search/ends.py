@@ -95,7 +95,7 @@ async def find_recovery_end(
             end = await search.beside(before, is_after=False)
         elif after is not None:
             end = await search.beside(after, is_after=True)
-    assert end is not None, "`reading` raises if it ends early"
+    assert end is not None, "`guard_long_read` raises if it ends early"
     _check_sequence_is_highest(end)
     return end
 
@@ -134,7 +134,7 @@ async def find_end_at_time(
     found: RecoveryEndAtTime | None = None
     with log.guard_long_read():
         found = await _EndSearch(log).find_end_at_time(until, received_until or 0.0)
-    assert found is not None, "`reading` raises if it ends early"
+    assert found is not None, "`guard_long_read` raises if it ends early"
     _check_sequence_is_highest(found.end)
     return found
 

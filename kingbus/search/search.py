@@ -77,7 +77,7 @@ class TransactionSearch:
         with self._log.guard_long_read():
             self._steps = self._steps or await self._prepare_walk()
             found = await self._search_next_part(self._steps) if self._steps else ()
-        return found  # noqa: RET504 - `reading` may end the block early, and then raises
+        return found  # noqa: RET504 - `guard_long_read` may end the block early and raise
 
     async def _prepare_walk(self) -> FilteredWalk | None:
         """Choose the binlog files to search, and return an iterator over their relevant parts.

@@ -497,7 +497,7 @@ class SourceConnection:
         and may have sent only part of a packet.
         """
         assert self._socket is not None, "the dump was started"
-        assert not isinstance(self._socket, CompressedSocket), "see unfit_config"
+        assert not isinstance(self._socket, CompressedSocket), "see `source_config_problem`"
         if self._is_sending:
             raise SourceUnreachableError(
                 f"{self.address}: cannot send to the source, because an earlier packet is "

@@ -48,7 +48,7 @@ def classify_internal_statement(
     `binlog_format=ROW`, such as a write by pt-table-checksum.
 
     Returns the statement's kind, or None for an ordinary statement. `reader` holds the statement's
-    tokens, and `was_not_run` is the result of `Query.was_logged_without_executing` for the
+    tokens, and `was_not_run` is the result of `QueryEvent.was_logged_without_executing` for the
     statement's event.
     """
     if statement.is_unreadable or len(statement.names) != 1:

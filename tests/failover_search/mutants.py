@@ -19,15 +19,17 @@ from kingbus.state import instances, suspects
 from tests.failover_search.search import Search, Violation
 from tests.failover_search.world import REAL_RULES, Rules, Scenario, note_sighting
 
-_ONLY_FOR_MESSAGES: Final = frozenset({"readiness", "_format_rejection_reason"})
+_ONLY_FOR_MESSAGES: Final = frozenset({"assess_failover_readiness", "_describe_unfit_candidate"})
 _INSTEAD_OF_THE_LAST_RETURN: Final = {
-    "Action": "Action(Do.WATCH)",
-    "Do": "Do.WATCH",
+    "Action": "Action(GuardAction.WATCH)",
+    "GuardAction": "GuardAction.WATCH",
     "bool": "False",
     "list[ReplicaStatus]": "[]",
     "tuple[list[str], str]": "[each.address for each in others], ''",
 }
-"""What a function answers without its last rule, by its type. The last of `choose` is a refusal."""
+"""What a function answers without its last rule, by its type. The last rule of
+`rank_promotable_replicas` is a refusal.
+"""
 _HIDDEN_FROM_SIGHTINGS: Final[dict[str, dict[str, Any]]] = {
     "a filter marks a replica": {"omissions": None},
     "a crash marks a lax server": {"shutdown": "orderly"},
@@ -77,10 +79,11 @@ def _of_the_guard() -> Iterator[Mutant]:
         if function.name in _ONLY_FOR_MESSAGES:
             continue
         for line, text in _remove_in_turn(function):
-            names = dict(vars(rule))  # the mutant shares `Do` and `Action` with the original
+            names = dict(vars(rule))  # shares `GuardAction` and `Action` with the original
             module = ast.fix_missing_locations(ast.Module([*functions], type_ignores=[]))
             exec(compile(module, rule.__file__, "exec"), names)
-            yield Mutant(function.name, line, text, Rules(names["decide"], names["tend"]))
+            rules = Rules(names["decide_failover"], names["decide_server_action"])
+            yield Mutant(function.name, line, text, rules)
 
 
 def _remove_in_turn(function: ast.FunctionDef) -> Iterator[tuple[int, str]]:

@@ -1,4 +1,6 @@
-"""Models a database server: executes kingbus's statements, and shows the result as `Facts`."""
+"""Models a database server: executes kingbus's statements, and shows the result as
+`DatabaseServerFacts`.
+"""
 
 import re
 from collections.abc import Iterable
@@ -54,7 +56,9 @@ class _AllGrants(Grants):
 
 
 class Appearance(NamedTuple):
-    """Everything from which a server's `Facts` follow. Unlike those, it can be a cache's key."""
+    """Everything from which a server's `DatabaseServerFacts` follow. Unlike those, it can be a
+    cache's key.
+    """
 
     is_mariadb: bool
     number: int

@@ -34,7 +34,7 @@ class ArchiveOperations:
     outside the cluster.
 
     `checks` is None if no archive is configured. `attempt` sends one request to the leader, like
-    `LeaderForwarding.attempt`.
+    `LeaderForwarding.try_forward_once`.
     """
 
     TAG = "binlog"

@@ -629,9 +629,7 @@ def _print_omitted_transactions(plan: RecoveryPlanData, left_out: "GtidSet") -> 
     )
     later = (*(stop["later"] for stop in plan["stops"]), plan.get("later", []))
     listed = {
-        transaction["gtid"]: transaction
-        for format_first_names in later
-        for transaction in format_first_names
+        transaction["gtid"]: transaction for transactions in later for transaction in transactions
     }
     for transaction in listed.values():
         tables = ", ".join(map(escape_and_truncate, transaction["tables"]))

@@ -381,8 +381,8 @@ class ConfiguredListener:
         """Open the port for replicas at the configured address, if the Raft log has no listener
         settings for this node yet.
 
-        `listener.settle` later writes the settings to the log. Raises a KingbusError if binding the
-        port fails, and may then be called again.
+        `listener.store_startup_config` later writes the settings to the log. Raises a KingbusError
+        if binding the port fails, and may then be called again.
         """
         settings, stored = self._settings, self._listener.stored
         if self._is_done or settings.listen is None or settings.server_password is None:

@@ -37,8 +37,8 @@ def check_swapped_table_copies(
     others: GtidSet,
 ) -> Iterator[SuspectedDataMigration]:
     """Find the online schema changes that have replaced a table to undo with a copy since the
-    selected transactions. Yield a DataMigration if the copy was made by hand or may have skipped a
-    column.
+    selected transactions. Yield a SuspectedDataMigration if the copy was made by hand or may have
+    skipped a column.
 
     Such copying may have transformed the rows, and the undo cannot repeat that for the rows that it
     restores.

@@ -423,7 +423,7 @@ class StartSearch:
     async def _choose_valid_start_position(self, begin: DumpStart) -> DumpStart:
         """Return a start position at which an event really begins: the position that the replica
         requested, or else that position corrected for parts of the file that the relay never
-        received (`begin.counted`).
+        received (`begin.gap_corrected_position`).
 
         Raises DumpRefusedError if neither fits and the requested position lies in such a missing
         part.

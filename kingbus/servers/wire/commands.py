@@ -134,7 +134,7 @@ def build_dump_command(
         return by_position(point.file_name, point.dump_position, server_id=server_id)
     if first_file is not None and not point.by_position:
         return dump_from_file_start_command(first_file, server_id=server_id)
-    assert point.gtid_mode, "see `reachable`"
+    assert point.gtid_mode, "see `clamp_resume_point_to_4gib`"
     if not point.by_position:
         return dump_by_gtid_set_command(point.executed, server_id=server_id)
     return dump_by_gtid_set_command(

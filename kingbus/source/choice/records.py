@@ -250,7 +250,7 @@ class SourceRecords:
         """
         for tries_left in reversed(range(_CHOICE_UPDATE_ATTEMPTS)):
             present = self._relay.state.choice
-            assert present is not None, "see `keeps_promotions`"
+            assert present is not None, "see `can_record_promotions`"
             wanted = copy_protobuf_message(present)
             if self.can_record_row_loss:
                 # kingbus 0.4.0 only flagged a server as wiped. Convert that flag to the current

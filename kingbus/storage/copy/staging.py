@@ -95,7 +95,7 @@ class Staging:
             self._check_usable(plan, log.keys if keys is None else keys)
             self.needs_trim = can_trim and bool(self._describe_space_shortage(plan))
             """Whether this node must first delete its database and its oldest Raft log entries
-            (`install.trim`), to make room for the copied files.
+            (`install.free_space_for_copy`), to make room for the copied files.
             """
             if not self.needs_trim:
                 if lack := self._describe_space_shortage(plan):

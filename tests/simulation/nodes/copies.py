@@ -23,7 +23,7 @@ BLOCK_BYTES = 2 << 10
 
 
 class Copies:
-    """One for each process: like `Reopening`, it outlasts the node."""
+    """One for each process: like `NodeReopenController`, it outlasts the node."""
 
     def __init__(self, member: "Member", runner: VirtualRunner) -> None:
         self._member = member

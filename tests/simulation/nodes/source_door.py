@@ -1,4 +1,4 @@
-"""How a member's receiver reaches the scripted source: implements `receiver.Connect`.
+"""How a member's receiver reaches the scripted source: implements `SourceConnector`.
 
 The source is the first layer's; here it gets a connection's manners: it answers late, refuses while
 it is down, sends a heartbeat when it has nothing else, and reads the dump command from its bytes.

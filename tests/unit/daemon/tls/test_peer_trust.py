@@ -15,7 +15,7 @@ IDS = [member.id for member in CLUSTER]
 
 
 class Log:
-    """The applied state, with what `PeerTrust` does to it and to the connections."""
+    """The applied state, with what `PeerCertificateRule` does to it and to the connections."""
 
     def __init__(self, *, assumed=False):
         self.state = RelayState()
