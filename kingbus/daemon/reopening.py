@@ -150,7 +150,7 @@ class NodeReopenController:
                 self._copies = PeerCopyAttempts()
                 if self.damage:
                     how = f"a copy from {self._donor}" if self._donor else "one built from its log"
-                    record(f"the member repaired its damaged index database: replaced it by {how}")
+                    record(f"repaired its damaged index database: replaced it by {how}")
                     self.damage = ""
             await trio.sleep_until(next_aligned_time(POLL_SECONDS))
 

@@ -96,7 +96,7 @@ def initial_hard_state(recorded: HardState, *, applied: int, log: Log) -> HardSt
     first, last = log.first_index(), log.last_index()
     if commit > last:
         raise RestartError(
-            f"the log ends at Raft index {last}, although entries up to {commit} were committed "
+            f"the log ends at index {last}, although entries up to {commit} were committed "
             f"and entries up to {applied} were applied: entries are missing from the log",
             hint=f"The log was damaged or replaced: {REPLACE_MEMBER_ADVICE}.",
         )

@@ -68,7 +68,7 @@ def examine(identity: NodeIdentity, database: StateStore, log: LogStore) -> Surv
     members, applied = database.members(), database.applied()
     if applied > log.last_index():
         raise RestartError(
-            f"the log ends at Raft index {log.last_index()}, although the database has applied "
+            f"the log ends at index {log.last_index()}, although the database has applied "
             f"entries up to {applied}: entries are missing from the log",
             hint="The log was damaged or replaced. Recover another member, if possible.",
         )

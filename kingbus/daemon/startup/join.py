@@ -168,7 +168,7 @@ def check_same_cluster(config: Config, identity: NodeIdentity | None, cluster_id
     if identity is not None and identity.cluster_id != cluster_id:
         raise JoinRefusedError(
             f"data-dir {config.data_dir} belongs to a member of cluster {identity.cluster_id:x}, "
-            f"but the cluster asked is a different one, {cluster_id:x}",
+            f"but the cluster asked is {cluster_id:x}",
             hint="send the request to a member of the cluster that this data-dir belongs to, "
             "or join with an empty data-dir",
         )

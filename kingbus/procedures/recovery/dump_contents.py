@@ -80,7 +80,7 @@ def truncation_reason(head: str, tail: str) -> str:
         # marker.
     ):
         return (
-            "the file lacks the final statements that restore the session settings changed at "
+            "the file lacks the final statements that reset the session settings changed at "
             "its beginning"
         )
     line = tail.rstrip().rpartition("\n")[2]

@@ -51,7 +51,7 @@ def table_filter_survey_of(plan: RecoveryPlanData) -> OnlyData:
     if found is None:
         raise TargetError(
             "the relay does not know --only, because it runs an older version of kingbus",
-            hint="upgrade every member of the kingbus cluster first",
+            hint="upgrade every member of the relay cluster first",
         )
     return found
 
@@ -326,7 +326,7 @@ def check_crossing_foreign_keys(
             f"{format_first_names(sorted({str(key.child) for key in blind}))}, "
             "which cannot be recovered alone, "
             "because the binlog does not have the rows that a cascade changes",
-            hint="restore a backup that has both the parent and the child tables, and use "
+            hint="with a backup that has both the parent and the child tables, use "
             f"{format_only_option(everything)}",
         )
     if crossing:
