@@ -163,7 +163,7 @@ class SuspectServerOperations:
         role=Role.OPERATE,
         summary="Clear the mark that a database server may have lost rows",
         description="The relay does not check that the server really has all rows; use "
-        "`kingbus instance verify` for that.",
+        "`kingbus instance verify HOST:PORT --as USER` for that.",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
     async def note_reseeded(self, request: schema.NameServer) -> str:

@@ -93,7 +93,7 @@ def _check_restored_backup(survey: AttachInspection) -> None:
         raise KingbusError(
             f"the {other.label} of {facts.address} replicates from another primary, which was "
             "copied from the relay's source but has gone its own way since and has different data",
-            hint="check --channel, which must name the kingbus channel that relays the "
+            hint="check --channel, which must name the channel of kingbus that relays the "
             "primary from which this server replicates",
         )
 
@@ -221,7 +221,7 @@ def _check_gtid_domains_differ(survey: AttachInspection) -> None:
                 f"the {other.label} of {survey.server_state.address} "
                 "has another source in the same GTID "
                 f"domain {shared[0]}, so the server cannot replicate from the relay by GTID",
-                hint="check that --channel names the right kingbus channel. Otherwise give "
+                hint="check that --channel names the right channel of kingbus. Otherwise give "
                 "each source server its own gtid_domain_id",
             )
 

@@ -225,7 +225,7 @@ class Promotion:
             and began - (self._relay_lost_at or began) > RELAY_OUTAGE_WAIT_SECONDS
         ):
             raise _RelayOutageError(
-                f"the kingbus cluster is unreachable, so the promotion of {self._to} waits until "
+                f"the relay cluster is unreachable, so the promotion of {self._to} waits until "
                 "the relay is back"
             )
         try:

@@ -50,7 +50,7 @@ class RelayNodeSelector:
         self._failed += 1
         if self._failed >= len(self._addresses) and not self._was_reached:
             raise TargetError(
-                f"the restored server cannot reach any member of the kingbus cluster: {why}",
+                f"the restored server cannot reach any member of the relay cluster: {why}",
                 hint="give a relay address that the restored server can reach: --listener "
                 "HOST:PORT",
             )

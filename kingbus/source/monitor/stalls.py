@@ -110,7 +110,7 @@ def diagnose_waiting_commits(
     if are_commits_stuck(pulses) and states[-1].holds_commits:
         return problem(
             "no commit has been acknowledged by the relay for several seconds",
-            "check the members' disks in the kingbus cluster, and the network from the source to "
+            "check the members' disks in the relay cluster, and the network from the source to "
             "the leader",
         )
     return None

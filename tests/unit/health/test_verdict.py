@@ -75,7 +75,7 @@ def members(*up: bool, leader: int = 0, learners: int = 0) -> list[dict[str, Any
         (
             members(True, True, True, leader=-1),
             RUNNING,
-            "DOWN 3 of 3 members up, and there is no leader",
+            "DOWN 3 of 3 members up, and there is no leader of the cluster",
             2,
         ),
     ],

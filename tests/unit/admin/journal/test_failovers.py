@@ -82,7 +82,7 @@ def test_failover_steps_are_journaled_once_and_in_order() -> None:
         *REASONS,
         "a guard promoted new:1 in place of old:1",
         (
-            "writes paused for at most 2.8 s, from the last known sign of life of old:1 at "
+            "database writes paused for at most 2.8 s, from the last known sign of life of old:1 at "
             "1970-01-01T00:01:40.5Z to the end of the promotion at 1970-01-01T00:01:43.2Z"
         ),
     ]
@@ -114,8 +114,8 @@ def test_journal_waits_a_limited_time_for_the_guards_failover_explanation() -> N
     assert Journal().promotion(found, 105) == []
     assert Journal().promotion(replace(found, guard_candidate_reasons=REASONS), 105)[:2] == REASONS
     chosen, _, pause = Journal().promotion(found, 105 + GUARD_REASONS_WAIT_SECONDS)
-    assert chosen == "new:1 is chosen for reasons that only the guard's output shows"
-    assert pause.endswith("when writes stopped is not known")
+    assert chosen == "the new source new:1 is chosen for reasons that only the guard's output shows"
+    assert pause.endswith("when writes stopped is not known, so the pause cannot be measured")
     assert Journal().promotion(found, 200 + FORGET_SUBJECT_AFTER_SECONDS) == []
 
 
@@ -123,7 +123,7 @@ def test_journal_uses_the_leaders_failover_explanation_if_an_older_guard_sends_n
     found = replace(
         witnessed("begun"), guard_candidate_reasons=(), leader_candidate_reasons=REASONS
     )
-    assert Journal().promotion(found, 102)[1] == f"{REASONS[0]} (as the leader judges it)"
+    assert Journal().promotion(found, 102)[1] == f"{REASONS[0]} (as the leader judges it; the failover guard gave no reasons)"
 
 
 def test_failover_downtime_includes_the_time_of_an_earlier_unfinished_promotion() -> None:
@@ -139,14 +139,14 @@ def test_switchover_write_downtime_is_measured_from_fencing_the_old_source() -> 
     assert journal.promotion(
         ObservedPromotion(promotion_record=begun, first_noticed_at=90, fenced_at=101.5), 102
     ) == [
-        "new:1 is chosen by an operator",
+        "new:1 is chosen by an operator as the new source",
         "the promotion makes old:1 read-only",
     ]
     done = record("done", by_guard=False, fenced=FENCED)
     pause = journal.promotion(
         ObservedPromotion(promotion_record=done, first_noticed_at=103, ended_at=102.0), 103
     )[-1]
-    assert pause.startswith("writes paused for at most 0.5 s, from the fence of the old source")
+    assert pause.startswith("database writes paused for at most 0.5 s, from the fence of the old source")
     assert journal.old_source(done, OLD, "") == [
         "the old source old:1 is fenced: it is read-only, and no replica yet"
     ]
@@ -158,7 +158,7 @@ def test_write_downtime_start_is_unknown_if_the_old_source_was_already_read_only
     pause = Journal().promotion(
         ObservedPromotion(promotion_record=done, first_noticed_at=90, fenced_at=101), 103
     )[-1]
-    assert pause.endswith("when writes stopped is not known")
+    assert pause.endswith("when writes stopped is not known, so the pause cannot be measured")
 
 
 def test_repeated_failed_promotions_are_journaled_only_up_to_a_limit() -> None:
@@ -174,12 +174,12 @@ def test_journal_tracks_the_old_source_until_it_rejoins_even_after_another_promo
     journal.promotion(witnessed("done"), 103)
     assert journal.old_source(done, OLD, "") == []
     assert journal.old_source(done, OLD, "down") == [
-        "the old source old:1 is down, and has not rejoined"
+        "the old source old:1 is down, and has not rejoined as a replica of the new source"
     ]
     assert journal.old_source(done, OLD, "") == journal.old_source(done, OLD, "down") == []
     later = record("begun", id=9, replaces="new:1")
     assert journal.old_source(later, replace(OLD, held="it has DDL"), "read-only") == [
-        "the old source old:1 waits for an operator: it has DDL"
+        "the old source old:1 cannot become a replica yet, and waits for an operator: it has DDL"
     ]
     assert journal.old_source(later, replace(OLD, role=ROLE_REPLICA), "") == [
         "the old source old:1 has rejoined as a read-only replica"

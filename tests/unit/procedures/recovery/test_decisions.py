@@ -480,7 +480,7 @@ def test_recovery_target_tries_the_next_node_when_it_cannot_connect() -> None:
         (
             ThreadError(),
             False,
-            "cannot reach any member of the kingbus cluster: 10.0.0.2:3390 does not answer",
+            "cannot reach any member of the relay cluster: 10.0.0.2:3390 does not answer",
         ),
         (ThreadError(1045, "Access denied"), True, "the recovery was removed"),
     ],
