@@ -155,7 +155,10 @@ def test_recovery_restores_a_dropped_table_with_cascading_parents_in_one_run(
     for _ in range(2):
         said = scene.recover(options)
         assert "holds exactly" in said
-    assert "Caution: Foreign keys tie them to shop.orders, which is not copied" in said
+    assert (
+        "Caution: The recovered tables are not self-contained. "
+        "Foreign keys tie them to shop.orders, which is not copied"
+    ) in said
     scene.copy_back(said)
     assert scene.source.checksums() == wanted
     said = scene.recover(options + printed("the command with --only shop.items(.*)\\.", said))
@@ -213,7 +216,7 @@ def test_table_recovery_follows_renames_across_schemas(world: World) -> None:
     )
     scene.write("CREATE DATABASE attic", "RENAME TABLE shop.t TO attic.t, crm.spare TO shop.t")
     options = f"{backup} --before {mistake} --only attic.t"
-    advice = printed("on the server: (.*); and repeat", scene.recover(options, code=1))
+    advice = printed("on the restored server: (.*); and repeat", scene.recover(options, code=1))
     for statement in advice.split("; "):
         scene.restored.execute(statement)
     said = scene.recover(options)

@@ -167,9 +167,10 @@ def test_recovery_error_hints_fix_gtid_holes_reloaded_backups_and_memory_tables(
 
     scene.restore("first", str(GtidSet.parse(first).subtract(GtidSet.parse(hole))))
     refusal = scene.recover("--after", last, code=1)
-    assert f"has holes, and nothing shows whether their changes are in its data: {hole}" in (
-        refusal.stderr
-    )
+    assert (
+        "has holes, and nothing shows whether their changes are in its data. "
+        f"The missing GTIDs are: {hole}"
+    ) in refusal.stderr
     scene.follow(refusal)
     assert "holds exactly" in scene.recover("--after", last).stdout
     assert scene.restored.checksums() == wanted
@@ -292,7 +293,10 @@ def test_recovery_warns_that_clone_left_myisam_tables_empty(world: World) -> Non
     backups.start_from(scene.restored, world.directory / "clone")
     said = scene.recover("--after", scene.write("INSERT INTO shop.t VALUES (2)")).stdout
     assert "has reached" in said
-    assert "any rows that shop.old had at the backup are missing: CLONE copies only" in said
+    assert (
+        "any rows that shop.old had at the backup are missing on the restored server: "
+        "CLONE copies only"
+    ) in said
     assert scene.restored.checksums() == scene.source.checksums() | {"shop.old": (0, 0)}
 
 

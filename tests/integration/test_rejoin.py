@@ -121,7 +121,7 @@ def test_former_sources_rejoin_after_a_crash_a_freeze_and_a_switchover(
     assert "took them back" in printed
     steps = "lost", "chosen", "promoted", "resumed", "rewound", "rejoined"
     wait_for_story(pair.cluster.nodes[0], *steps)
-    assert "is suspect: it has crashed while it had sync_binlog=0" in printed
+    assert "is suspect: the server has crashed while it had sync_binlog=0" in printed
     reseeded = printed.partition("kingbus source reseeded ")[2].split()[0]
     done = run_kingbus("source", "reseeded", reseeded, environment=pair.environment())
     assert done.returncode == 0, done
@@ -204,7 +204,7 @@ def test_rejoin_rolls_back_errant_transactions_or_prints_rebuild_steps(
     assert "ALTER TABLE child" in pair.decoded()
     idle = ("--as", REJOINER, "--erase", "--with", "true")
     assert "the copy lacks" in seeds.seed(old, *idle, environment=pair.environment()).stderr
-    rebuilds(pair, old, refuses(pair, old, "has not ended"))
+    rebuilds(pair, old, refuses(pair, old, "has not finished"))
 
 
 @thorough
@@ -268,7 +268,7 @@ def test_interrupted_rollback_of_the_old_source_can_be_rerun(world: World, name:
     assert dies(pair, old, "SET GLOBAL gtid_")
     assert "was interrupted" in pair.rejoin(old).stderr
     write(old, own[1])  # with the GTID that was just removed
-    rebuilds(pair, old, refuses(pair, old, "written to"))
+    rebuilds(pair, old, refuses(pair, old, "committed a new transaction"))
 
 
 @thorough

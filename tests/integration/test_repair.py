@@ -114,7 +114,7 @@ def test_a_data_directory_replaced_by_an_older_copy_is_detected(world: World) ->
     member.kill9()
     told = cluster.leader().command("doctor").stdout
     assert f"DEGRADED {member.name}: it is down" in told
-    assert "cause: it has ended: the log here ends" in told
+    assert "cause: it has ended: Raft entries are missing: the log here ends" in told
 
     shutil.rmtree(member.data_dir)
     newest.rename(member.data_dir)

@@ -553,7 +553,9 @@ def a_dry_run_leaves_nothing_behind(shop: Shop) -> None:
         "CREATE TABLE m (id INT) ENGINE=MyISAM;"
         "CREATE TRIGGER m AFTER INSERT ON t FOR EACH ROW INSERT m VALUES (NEW.id)"
     )
-    assert shop.undo(gtid, "--run-triggers")["unchecked"] == ["what the triggers of shop.t do: m"]
+    assert shop.undo(gtid, "--run-triggers")["unchecked"] == [
+        "what the triggers of shop.t do when the undo fires them: m"
+    ]
     gtid = shop.mistake("DROP TRIGGER m; UPDATE t SET b = 5; DELETE FROM t")
     shop.run("CREATE UNIQUE INDEX b ON t (b)")
     shop.undo(gtid, "--apply", "--assume-unaltered", refused="Duplicate entry")
