@@ -265,7 +265,7 @@ def test_rule_06_log_that_starts_after_the_applied_index_is_refused():
     log.compact(7)
 
     assert initial_hard_state(HardState(1, 0, 10), applied=7, log=log).commit == 10
-    with pytest.raises(RestartError, match="begins at index 8, but .* only up to 6"):
+    with pytest.raises(RestartError, match=r"begins at index 8, but .* only up to 6"):
         initial_hard_state(HardState(1, 0, 10), applied=6, log=log)
 
 

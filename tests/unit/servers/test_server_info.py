@@ -351,7 +351,8 @@ def test_the_sources_flavor_must_match_the_configuration_and_the_log():
         ("0-1-30,0-2-31..60", ""),  # the last of the domain counts, whoever wrote it
         (
             "",
-            "purged transactions up to GTID position 0-1-40, which the relay lacks: it has up to nothing",
+            "purged transactions up to GTID position 0-1-40, which the relay lacks: "
+            "it has up to nothing",
         ),
         ("0-1-39", "it has up to 0-1-39"),
         ("0-2-121", "the source lacks: 0-2-121..121"),
