@@ -318,7 +318,7 @@ class FakeConnection:
     async def extra_port(self) -> int:
         return 0
 
-    async def read(self, _ask: object) -> None:
+    async def run_queries_in_thread(self, _ask: object) -> None:
         raise SourceUnreachableError("this server answers no queries")
 
     async def exceeds_max_connections(self) -> bool:
@@ -333,7 +333,7 @@ class FakeConnection:
     async def server_uuid(self) -> str:
         return self._info.server_uuid
 
-    async def started(self) -> int:
+    async def query_start_time(self) -> int:
         return 0
 
     async def is_read_only(self) -> bool:

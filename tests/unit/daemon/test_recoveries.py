@@ -54,7 +54,9 @@ class Kept:
         self.node = pair.n1.node
         self.connections: list[Connection] = []
         self.recovered: set[str] = set()
-        server = SimpleNamespace(connections=self.connections, finished_recovery_users=self.recovered)
+        server = SimpleNamespace(
+            connections=self.connections, finished_recovery_users=self.recovered
+        )
         self.keeper = RecoveryLeases(
             node=member.node,  # type: ignore[arg-type]
             relays=member.node,  # type: ignore[arg-type]

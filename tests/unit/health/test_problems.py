@@ -177,7 +177,10 @@ def test_status_suggests_no_command_for_a_learner_awaiting_automatic_promotion(
 ) -> None:
     arrives = member("n3", awaits_promotion=True, listener=None)
     _, (found,) = judged(healthy, third_learns, arrives)
-    assert found.advice == "wait: n3 becomes a voter as soon as it has caught up"
+    assert (
+        found.advice
+        == "wait: learner n3 becomes a voter as soon as it has caught up with the leader"
+    )
 
     verdict, (_, found) = judged(healthy, third_learns, arrives, dead("n3", of=3))
     assert found.advice.startswith("start n3: ")

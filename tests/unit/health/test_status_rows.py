@@ -65,8 +65,8 @@ def test_status_lists_the_replicas_of_all_members_with_the_most_urgent_first(
         "replica host-of-d: it is cut off: the file that it was reading is purged" in shown[""][0]
     )
     assert {
-        "! replica host-of-b is lagging, and will be cut off in 30 min",
-        "! replica host-of-c is away, and will be cut off in 10 min",
+        "! replica host-of-b is lagging, and will be cut off in 30 min by a binlog purge",
+        "! replica host-of-c is away, and will be cut off in 10 min by a binlog purge",
     } <= set(shown[""])
 
 

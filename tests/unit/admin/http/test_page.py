@@ -172,7 +172,12 @@ SUSPECT = {"address": "db2", "state": "suspect", "severity": "warning"}
     [
         ("OK", {}, "OK", "the reason"),
         ("OK", {"recent_failover": "It failed over."}, "FAILED OVER", "It failed over."),
-        ("OK", {"commits": LOST}, "AT RISK", "Commits are not fully protected against the loss of the source server."),
+        (
+            "OK",
+            {"commits": LOST},
+            "AT RISK",
+            "Commits are not fully protected against the loss of the source server.",
+        ),
         ("OK", {"successor": LOST}, "AT RISK", "Automatic failover is not ready."),
         ("OK", {"instances": [SUSPECT]}, "WARNING", "db2 is suspect."),
         ("OK", {"instances": [SUSPECT] * 9}, "WARNING", "9 of 9 instances have a problem."),

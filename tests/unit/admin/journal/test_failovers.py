@@ -123,7 +123,10 @@ def test_journal_uses_the_leaders_failover_explanation_if_an_older_guard_sends_n
     found = replace(
         witnessed("begun"), guard_candidate_reasons=(), leader_candidate_reasons=REASONS
     )
-    assert Journal().promotion(found, 102)[1] == f"{REASONS[0]} (as the leader judges it; the failover guard gave no reasons)"
+    assert (
+        Journal().promotion(found, 102)[1]
+        == f"{REASONS[0]} (as the leader judges it; the failover guard gave no reasons)"
+    )
 
 
 def test_failover_downtime_includes_the_time_of_an_earlier_unfinished_promotion() -> None:
@@ -146,7 +149,9 @@ def test_switchover_write_downtime_is_measured_from_fencing_the_old_source() -> 
     pause = journal.promotion(
         ObservedPromotion(promotion_record=done, first_noticed_at=103, ended_at=102.0), 103
     )[-1]
-    assert pause.startswith("database writes paused for at most 0.5 s, from the fence of the old source")
+    assert pause.startswith(
+        "database writes paused for at most 0.5 s, from the fence of the old source"
+    )
     assert journal.old_source(done, OLD, "") == [
         "the old source old:1 is fenced: it is read-only, and no replica yet"
     ]

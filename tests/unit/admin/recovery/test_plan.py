@@ -120,7 +120,7 @@ async def test_recovery_target_time_is_final_only_once_the_relay_has_received_la
     async def certain(until: str) -> tuple[bool, str | None]:
         body = {**backup, "until": f"1970-01-01T{until}Z"}
         data = await Browser(pair.n2).data("POST", path, body)
-        return data["certain"], data["received_until_source_time"]
+        return data["certain"], data["received_until"]
 
     last = "1970-01-01T00:17:14Z"
     assert await certain("00:20:00") == (False, last)

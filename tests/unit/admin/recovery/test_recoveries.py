@@ -50,7 +50,7 @@ async def test_recovery_creates_a_replication_user_limited_to_the_target_gtid_se
     assert begun["addresses"] == ["127.0.0.1:3391", "10.0.0.1:3390"]  # the leader comes last
     password = begun.pop("password")
     assert len(password) <= 32
-    assert (begun.pop("certain"), begun.pop("received_until_source_time")) == (True, None)
+    assert (begun.pop("certain"), begun.pop("received_until")) == (True, None)
     stored = pair.shared.state.users[begun["user"]]
     assert has_password(stored, password)
     assert list(stored.rights) == ["replication"]

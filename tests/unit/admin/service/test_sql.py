@@ -289,7 +289,9 @@ async def test_purge_is_forwarded_to_the_leader_and_an_unknown_file_gets_error_1
         SeenReplica(retention_need=need, bytes_until_file_purged=9, seconds_until_file_purged=None)
     ]
     ((_, note),) = await rig.follower.purge(to="binlog.000002", before=None)
-    assert note == "replica db7 3e11 needs purged files and is cut off"
+    assert note == (
+        "after this purge, replica db7 3e11 needs purged files and is cut off from replication"
+    )
     assert (await refused(rig.follower.purge(to="x", before=None)))[0] == 1373
 
 

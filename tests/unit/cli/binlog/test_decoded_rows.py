@@ -80,8 +80,12 @@ def test_a_compressed_transaction_is_decoded_within_limits(monkeypatch: pytest.M
 
     monkeypatch.setattr(decoded_rows, "ROWS_MAX", 2)
     assert decoded(2) == [7, 7]
-    assert decoded(3) == [7, 7, "the compressed transaction exceeds the display limit, "
-        "so the rest of the transaction is not shown"]
+    assert decoded(3) == [
+        7,
+        7,
+        "the compressed transaction exceeds the display limit, "
+        "so the rest of the transaction is not shown",
+    ]
     assert decoded(2, cut=3) == ["the compressed transaction is truncated"]
 
 

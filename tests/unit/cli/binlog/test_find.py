@@ -70,9 +70,11 @@ def test_find_reports_gtids_missing_from_the_log(log: RelayNode, capsys: Capture
     assert invoke(["binlog", "find", "--gtid", f"{own}:9-11", "--json"]) == 0
     output = capsys.readouterr()
     assert [each["gtid"] for each in json.loads(output.out)] == [f"{own}:9"]
-    assert output.err == f"kingbus: {own}:10-11 is not in the log\n"
+    assert output.err == f"kingbus: {own}:10-11 is not in the log that the relay has received\n"
     assert invoke(["binlog", "find", "--gtid", "0-1-7", "--json"]) == 0
-    assert capsys.readouterr().err == "kingbus: 0-1-7 is not in the log\n"
+    assert (
+        capsys.readouterr().err == "kingbus: 0-1-7 is not in the log that the relay has received\n"
+    )
 
 
 def test_find_warns_if_the_time_range_starts_before_the_oldest_binlog(
@@ -92,7 +94,10 @@ def test_find_warns_if_the_time_range_starts_before_the_oldest_binlog(
             assert invoke(["binlog", "find", option, time, "--json"]) == 0
             assert capsys.readouterr().err == told
     assert invoke(["binlog", "find", "--from", early, "--gtid", str(gtids("a:1")), "--json"]) == 0
-    assert capsys.readouterr().err == f"{why[:-1]}; {gtids('a:1')} is older than log and archive\n"
+    assert (
+        capsys.readouterr().err
+        == f"{why[:-1]}; {gtids('a:1')} is older than log and archive, so it cannot be searched\n"
+    )
 
 
 def test_empty_find_result_explains_which_changes_binlogs_do_not_record(
@@ -159,7 +164,7 @@ def test_find_warns_if_the_relay_has_not_yet_received_the_requested_time_range(
     status: dict[str, object], until: int | None, why: str
 ) -> None:
     receiver = {"status": "running", "mysql_addr": "db:3306", "seconds_behind_source": 0}
-    receiver |= {"received_until_source_time": "2023-11-14T22:13:20Z", "last_received": "2023-11-14T22:00:00Z"}
+    receiver |= {"received_until": "2023-11-14T22:13:20Z", "last_received": "2023-11-14T22:00:00Z"}
     told = explain_receiver_lag(receiver | status, until=until, now=START + 1)
     assert why in told
     assert bool(told) == bool(why)

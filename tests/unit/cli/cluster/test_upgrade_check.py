@@ -80,7 +80,9 @@ def test_mixed_log_versions_produce_a_note_naming_the_members_to_upgrade() -> No
     """Members of which nothing is known are not counted."""
     assert note_of([LEADER, member("n2", log_version=None)]) == ""
     told = note_of([LEADER, member("n2", log_version=5), member("n3")])
-    assert told.startswith("Until n2 is upgraded, the cluster writes only what log version 5 supports")
+    assert told.startswith(
+        "Until n2 is upgraded, the cluster writes only what log version 5 supports"
+    )
     told = note_of([LEADER, member("n2", log_version=5), member("n3", log_version=5)])
     assert told.startswith("Until n2, n3 are upgraded")
 
