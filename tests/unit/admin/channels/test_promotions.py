@@ -87,7 +87,7 @@ async def test_promotions_are_exclusive_and_cannot_be_cancelled_after_the_source
     await browser.data("PUT", FAILOVER, {"to": first, "promotion": record["id"]})
     assert await browser.refused(*step("calling-off")) == (
         409,
-        f"the promotion of {first} is switched",
+        f"cannot record this step, because the promotion of {first} is switched",
     )
     next_one = {"candidate": other, "replaces": first}
     assert (await browser.refused("POST", PROMOTION, next_one))[0] == 409
