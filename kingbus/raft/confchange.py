@@ -118,10 +118,7 @@ class Changer:
             )
         self._apply_member_changes(draft, changes)
         if len(self._configuration.voters.incoming.voters ^ draft.incoming) > 1:
-            raise ConfChangeError(
-                "a Raft membership change may alter more than one voter only through joint "
-                "consensus"
-            )
+            raise ConfChangeError("more than one voter changed without entering joint config")
         return self._finalize_configuration(draft)
 
     def enter_joint(
@@ -135,9 +132,7 @@ class Changer:
         """
         draft = self._copy_configuration()
         if draft.outgoing:
-            raise ConfChangeError(
-                "config is already joint: an earlier Raft membership change is unfinished"
-            )
+            raise ConfChangeError("config is already joint")
         if not draft.incoming:
             raise ConfChangeError("can't make a zero-voter config joint")
         draft.outgoing = set(draft.incoming)

@@ -148,7 +148,7 @@ class Unstable:
             self.entries += entries
         elif start <= self.offset:
             self._logger.info(
-                "replacing all unwritten Raft log entries with the leader's entries from index %d",
+                "replace the unstable entries from index %d",
                 start,
             )
             self.entries = list(entries)

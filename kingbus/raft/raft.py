@@ -550,8 +550,7 @@ class Raft:
             return
         if not self.is_promotable:
             self.logger.warning(
-                "node %x cannot start a Raft election, because it is not a voter or is "
-                "installing a snapshot",
+                "%x is unpromotable and can not campaign",
                 self.id,
             )
             return
@@ -879,10 +878,7 @@ class Raft:
         if self.config.read_only_option is ReadOnlyOption.LEASE_BASED:
             # Ignore the request to forget the Raft leader. This node could then vote at once, but
             # lease-based reads rely on no new leader being elected within an election timeout.
-            self.logger.error(
-                "ignoring a request to forget the Raft leader, because lease-based reads are "
-                "enabled"
-            )
+            self.logger.error("ignoring MsgForgetLeader due to ReadOnlyLeaseBased")
             return
         if self.leader_id != NONE:
             self.logger.info(
