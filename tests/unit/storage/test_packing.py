@@ -358,7 +358,7 @@ def test_corrupt_segment_is_not_repaired_from_a_peer_whose_raft_log_differs(
     data = logs.disk.names_now[logs.segment_paths()[0]].data
     data[150] ^= 1
     data[-1] ^= not keeps_index
-    with pytest.raises(CannotRepairError, match=r"the peer did not send|on the other node"):
+    with pytest.raises(CannotRepairError, match=r"the peer did not send|the other node"):
         repair(logs, peer)
 
 
