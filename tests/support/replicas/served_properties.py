@@ -134,7 +134,7 @@ class MemorySource:
     def gtid_binlog_state(self) -> str:
         return self.executed
 
-    def primary_ids(self) -> list[int]:
+    def mariadb_primary_server_ids(self) -> list[int]:
         return []
 
     async def binlog_gtid_pos(self, file: str, position: int) -> str | None:
