@@ -258,7 +258,10 @@ def test_recover_begin_list_and_remove_manage_a_manual_recovery(
     attach, start = output.out.splitlines()
     assert re.match(r"CHANGE REPLICATION SOURCE TO .*SOURCE_PASSWORD='\S{20,}'", attach)
     assert start == "START REPLICA;"
-    assert f"ends with {SOURCE}:1-7; when the server has that: STOP REPLICA; " in output.err
+    assert (
+        f"ends with {SOURCE}:1-7; when the server has that GTID set, run: STOP REPLICA; "
+        in output.err
+    )
     assert invoke(["recover", "list"]) == 0
     heading, told = capsys.readouterr().out.splitlines()
     assert heading.split()[:3] == ["NAME", "ENDS", "AT"]
