@@ -697,9 +697,10 @@ def ambiguous_file_name_error(name: str, rising_name: str) -> MySQLError:
     file that is now served as `rising_name`.
     """
     return fatal_dump_error(
-        f"'{name}' of the first source never reached the relay: take a new snapshot of the "
-        "tables. If the binlog position is from after the failover and before this user got "
-        f"--queries-as or --tables, ask for '{rising_name}' instead"
+        f"The binlog file '{name}' of the former source never reached the relay, so the connector "
+        "needs a new snapshot. If the connector means the new source's file of that name, which it "
+        "read before its user got --queries-as or --tables, the relay now calls that file "
+        f"'{rising_name}'"
     )
 
 

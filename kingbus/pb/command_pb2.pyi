@@ -748,7 +748,7 @@ class SourceChoice(_message.Message):
 
     @_builtins.property
     def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___InstanceEntry]:
-        """read them with `instances_of` in state/instances.py"""
+        """read them with `list_instances` in state/instances.py"""
 
     @_builtins.property
     def approved(self) -> Global___ApprovedAddresses:

@@ -90,7 +90,7 @@ class BinlogRangeRoutes:
         "GET",
         "/binlog/since",
         role=Role.REPLICATION,
-        summary="Stream the transactions after a position in the binlog that may change the "
+        summary="Stream the transactions after a binlog position that may change the "
         "given tables",
         description="`tables` is a list of table patterns, or empty for all tables. "
         "Transactions on other tables may be included, so the list is not an access control. "
